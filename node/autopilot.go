@@ -79,10 +79,8 @@ func (n *Node) voters() []string {
 		return recorded
 	}
 	var out []string
-	for node := range state.Nodes.All(n.store.Snapshot()) {
-		if node.Role == model.RoleMaster && node.Status != model.NodeLeft {
-			out = append(out, node.ID)
-		}
+	for node := range state.Masters(n.store.Snapshot()) {
+		out = append(out, node.ID)
 	}
 	return out
 }

@@ -25,7 +25,6 @@ var foreign = map[string][]string{
 	"encoding.TextMarshaler":        {"MarshalText"},
 	"slog.LogValuer":                {"LogValue"},
 	"logrus.Hook":                   {"Fire", "Levels"},
-	"go-memdb indexers":             {"FromArgs", "FromObject", "PrefixFromArgs"},
 	"raft log stores and snapshots": {"StoreLog", "IsMonotonic", "Persist"},
 	"memberlist delegates": {
 		"GetBroadcasts", "LocalState", "MergeRemoteState", "NotifyMsg", "NotifyJoin", "NotifyLeave", "NotifyUpdate", "NotifyConflict",

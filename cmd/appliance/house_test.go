@@ -172,7 +172,7 @@ func TestImportsRunDown(t *testing.T) {
 var engines = map[string][]string{
 	"github.com/hashicorp/raft":         {"raft"},
 	"github.com/hashicorp/raft-wal":     {"raft"},
-	"github.com/hashicorp/go-memdb":     {"raft/state"},
+	"github.com/tidwall/btree":          {"raft/state"},
 	"github.com/hashicorp/memberlist":   {"discovery/gossip", "vagrant/demo"},
 	"github.com/hashicorp/go-bexpr":     {"discovery/consul"},
 	"github.com/hashicorp/consul":       {},

@@ -95,12 +95,10 @@ func (m *Members) Answers(id string) bool {
 
 // CountMasters counts the masters of the cluster and those that answer.
 func (m *Members) CountMasters() (total, answering int) {
-	for n := range state.Nodes.All(m.store.Snapshot()) {
-		if isMaster(n) {
-			total++
-			if m.Answers(n.ID) {
-				answering++
-			}
+	for n := range state.Masters(m.store.Snapshot()) {
+		total++
+		if m.Answers(n.ID) {
+			answering++
 		}
 	}
 	return total, answering
@@ -113,14 +111,10 @@ func (m *Members) HasMajority() bool {
 	return total == 0 || answering > total/2
 }
 
-func isMaster(n *model.Node) bool { return n.Role == model.RoleMaster && n.Status != model.NodeLeft }
-
 // MasterNames returns the names of the masters, sorted.
 func (m *Members) MasterNames() (out []string) {
-	for n := range state.Nodes.All(m.store.Snapshot()) {
-		if isMaster(n) {
-			out = append(out, n.Name)
-		}
+	for n := range state.Masters(m.store.Snapshot()) {
+		out = append(out, n.Name)
 	}
 	slices.Sort(out)
 	return out
@@ -158,10 +152,8 @@ func (m *Members) Masters() []string {
 	defer m.mu.Unlock()
 	if index != m.index || heard != m.heard {
 		m.index, m.heard, m.addrs = index, heard, nil
-		for n := range state.Nodes.All(snap) {
-			if isMaster(n) {
-				m.addrs = append(m.addrs, m.addr(n))
-			}
+		for n := range state.Masters(snap) {
+			m.addrs = append(m.addrs, m.addr(n))
 		}
 		slices.Sort(m.addrs)
 	}
@@ -175,7 +167,7 @@ func (m *Members) Masters() []string {
 // masters that are not alive last.
 func (m *Members) MastersFrom(leader string) []string {
 	rank := map[string]int{}
-	for n := range state.Nodes.All(m.store.Snapshot()) {
+	for n := range state.Masters(m.store.Snapshot()) {
 		switch {
 		case n.ID == leader:
 			rank[m.addr(n)] = -1
@@ -250,7 +242,10 @@ func (m *Members) hearsAgent() bool {
 // someAgents returns gossip addresses of agents, from the state.
 func (m *Members) someAgents() (out []string) {
 	for n := range state.Nodes.All(m.store.Snapshot()) {
-		if n.Role == model.RoleAgent && n.Status != model.NodeLeft && n.ID != m.node.ID && len(out) < maxAgentSeeds {
+		if len(out) == maxAgentSeeds {
+			break
+		}
+		if n.Role == model.RoleAgent && n.Status != model.NodeLeft && n.ID != m.node.ID {
 			out = append(out, gossipAddr(n.Addr))
 		}
 	}

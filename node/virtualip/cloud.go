@@ -10,7 +10,6 @@ import (
 
 	"appliance/lb/vip"
 	"appliance/raft/hook"
-	"appliance/raft/model"
 	"appliance/raft/sleep"
 	"appliance/raft/state"
 )
@@ -38,8 +37,8 @@ func hasHook() bool {
 
 // peers returns the addresses of the other masters that may hold the VIP.
 func (c *Candidate) peers() (out []netip.Addr) {
-	for n := range state.Nodes.All(c.Store.Snapshot()) {
-		if n.ID == c.Node.ID || n.Role != model.RoleMaster || !n.Ingress || n.Status == model.NodeLeft {
+	for n := range state.Masters(c.Store.Snapshot()) {
+		if n.ID == c.Node.ID || !n.Ingress {
 			continue
 		}
 		if addr, err := netip.ParseAddr(n.Addr); err == nil {

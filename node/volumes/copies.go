@@ -93,12 +93,7 @@ func (v *Service) assign(ctx context.Context, snap *state.Snapshot) error {
 			load[id]++
 		}
 	}
-	var masters []*model.Node
-	for n := range state.Nodes.All(snap) {
-		if n.Role == model.RoleMaster && n.Status != model.NodeLeft {
-			masters = append(masters, n)
-		}
-	}
+	masters := slices.Collect(state.Masters(snap))
 	var all errgroup.Group
 	all.SetLimit(maxAtOnce)
 	for vol := range served(snap) {

@@ -397,8 +397,8 @@ func (v *Service) choose(snap *state.Snapshot) string {
 	}
 	leader, holder := v.Leader(), v.Holder()
 	best, bestCost := "", 0
-	for n := range state.Nodes.All(snap) {
-		if n.Role != model.RoleMaster || n.Status != model.NodeReady || !v.Alive(n.ID) {
+	for n := range state.Masters(snap) {
+		if n.Status != model.NodeReady || !v.Alive(n.ID) {
 			continue
 		}
 		const busy = 1000 // more than any number of volumes

@@ -10,16 +10,17 @@ import (
 	"time"
 
 	"appliance/raft/model"
-
-	"github.com/hashicorp/go-memdb"
 )
 
 // AuditLog is the table of audit records. Nearly every change of the cluster appends one, and the oldest are removed, so
 // they are encoded in a few large blocks: an append changes no tree, and the garbage collector has no pointers to follow.
 // The caller owns the returned rows.
-type AuditLog struct{ Name string }
+type AuditLog struct {
+	Name string
+	def  *definition
+}
 
-// auditRows is one version of the log, the only row of its memdb table. Versions share blocks: the writer appends after
+// auditRows is one version of the log. Versions share blocks: the writer appends after
 // the records that older versions have.
 type auditRows struct {
 	full []*auditBlock // of auditPerBlock records each, oldest first; never changed in place
@@ -73,24 +74,11 @@ func (a *auditRows) dropFirst() {
 	}
 }
 
-// rows returns the version of a view.
-func (l AuditLog) rows(s *Snapshot) *auditRows {
-	if s.audit != nil {
-		return s.audit
-	}
-	raw, err := s.txn.First(l.Name, "id", l.Name)
-	must(err)
-	if raw == nil {
-		return &auditRows{}
-	}
-	return raw.(*auditRows)
-}
-
 // writable returns the version that tx changes.
 func (l AuditLog) writable(tx *Tx) *auditRows {
-	if tx.audit == nil {
-		own := *l.rows(&tx.Snapshot)
-		tx.audit = &own
+	if !tx.ownAudit {
+		own := *tx.audit
+		tx.audit, tx.ownAudit = &own, true
 	}
 	return tx.audit
 }
@@ -104,7 +92,7 @@ func (l AuditLog) Append(tx *Tx, index uint64, r *model.AuditRecord, keep int) {
 	for a.count() > keep {
 		a.dropFirst()
 	}
-	tx.touch(l.Name, index)
+	tx.touch(l.def, index)
 }
 
 // Get returns the record with the key, or nil.
@@ -113,7 +101,7 @@ func (l AuditLog) Get(s *Snapshot, key string) *model.AuditRecord {
 	if err != nil {
 		return nil
 	}
-	a := l.rows(s)
+	a := s.audit
 	i := sort.Search(a.count(), func(i int) bool { n, _ := binary.Uvarint(a.at(i)); return n >= seq })
 	if i == a.count() {
 		return nil
@@ -127,7 +115,7 @@ func (l AuditLog) Get(s *Snapshot, key string) *model.AuditRecord {
 // All yields every record, oldest first.
 func (l AuditLog) All(s *Snapshot) iter.Seq[*model.AuditRecord] {
 	return func(yield func(*model.AuditRecord) bool) {
-		a := l.rows(s)
+		a := s.audit
 		for i := range a.count() {
 			if !yield(readAudit(a.at(i))) {
 				return
@@ -137,10 +125,10 @@ func (l AuditLog) All(s *Snapshot) iter.Seq[*model.AuditRecord] {
 }
 
 // Last returns the newest record, nil if there is none. It must not be changed.
-func (l AuditLog) Last(s *Snapshot) *model.AuditRecord { return l.rows(s).last }
+func (l AuditLog) Last(s *Snapshot) *model.AuditRecord { return s.audit.last }
 
 // Count is the number of records.
-func (l AuditLog) Count(s *Snapshot) int { return l.rows(s).count() }
+func (l AuditLog) Count(s *Snapshot) int { return s.audit.count() }
 
 func (l AuditLog) restore(tx *Tx, r *model.AuditRecord) error {
 	a := l.writable(tx)
@@ -152,21 +140,18 @@ func (l AuditLog) restore(tx *Tx, r *model.AuditRecord) error {
 }
 
 func (l AuditLog) replace(tx *Tx, index uint64, from *Snapshot) {
-	tx.audit = &auditRows{}
+	tx.audit, tx.ownAudit = &auditRows{}, true
 	for r := range l.All(from) {
 		r.CreateIndex, r.ModifyIndex = min(r.CreateIndex, index), index
 		tx.audit.append(r)
 	}
-	tx.touch(l.Name, index)
+	tx.touch(l.def, index)
 }
 
 func defineAudit(name string) AuditLog {
-	l := AuditLog{Name: name}
-	schema := &memdb.TableSchema{Name: name, Indexes: map[string]*memdb.IndexSchema{
-		"id": {Name: "id", Unique: true, Indexer: keyIndexer[auditRows]{key: func(*auditRows) string { return name }, id: true}},
-	}}
-	registered = append(registered, &definition{
-		name: name, schema: schema, before: []byte(recordPrefix(name)),
+	l := AuditLog{Name: name, def: &definition{}}
+	*l.def = definition{
+		name:    name,
 		newRow:  func() any { return &model.AuditRecord{} },
 		restore: func(tx *Tx, row any) error { return l.restore(tx, row.(*model.AuditRecord)) },
 		replace: l.replace,
@@ -179,7 +164,8 @@ func defineAudit(name string) AuditLog {
 			return nil
 		},
 		count: l.Count,
-	})
+	}
+	register(l.def)
 	return l
 }
 
@@ -216,7 +202,7 @@ func readAudit(b []byte) *model.AuditRecord {
 		return head
 	}
 	var at time.Time
-	must(at.UnmarshalBinary(text()))
+	_ = at.UnmarshalBinary(text()) // appendAudit has encoded it
 	r.At = at
 	for _, s := range []*string{&r.Actor.Who, &r.Actor.From, &r.Actor.Node, &r.Actor.Via, &r.What, &r.Subject} {
 		*s = string(text())

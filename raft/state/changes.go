@@ -4,16 +4,17 @@ import (
 	"slices"
 	"sort"
 	"sync"
-	"sync/atomic"
 )
 
-// maxChanges is how many changed rows are remembered at least. A reader that has missed more reads the whole table.
-const maxChanges = 4096
+// The last minChanges changed rows are remembered, or one for every changeShare tasks if that is more. A reader that has
+// missed more reads the whole table, which then takes about as long.
+const (
+	minChanges  = 4096
+	changeShare = 8
+)
 
 // changes are the ids of the rows that were written or removed last, so that readers need not compare whole tables.
 type changes struct {
-	committed atomic.Uint64 // index of the state that readers see, or less
-
 	mu   sync.Mutex
 	from uint64 // all changes after this index are known
 	last uint64
@@ -22,16 +23,17 @@ type changes struct {
 
 type changedRow struct {
 	index uint64
-	rowID
+	RowID
 }
 
 // add records the rows of a commit; nil if they are not known.
-func (c *changes) add(index uint64, rows map[rowID]any) {
+func (c *changes) add(index uint64, rows map[RowID]struct{}, tasks int) {
+	keep := max(minChanges, tasks/changeShare)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	again := index <= c.last // two commits with one index, which only tests make, cannot be told apart
 	c.last = max(c.last, index)
-	if rows == nil || again || len(rows) > maxChanges {
+	if rows == nil || again || len(rows) > keep {
 		c.rows, c.from = nil, c.last
 		if again {
 			c.from++
@@ -41,7 +43,7 @@ func (c *changes) add(index uint64, rows map[rowID]any) {
 	for id := range rows {
 		c.rows = append(c.rows, changedRow{index, id})
 	}
-	if drop := len(c.rows) - maxChanges; drop > maxChanges { // seldom, since it copies the others
+	if drop := len(c.rows) - keep; drop > keep { // seldom, since it copies the others
 		c.from = c.rows[drop-1].index
 		c.rows = slices.Clone(c.rows[drop:])
 	}
@@ -75,7 +77,7 @@ func (s *Snapshot) Since(v Version) (ids map[string][]string, known bool) {
 		if row.index > now {
 			break
 		}
-		ids[row.table] = append(ids[row.table], row.id)
+		ids[row.Table] = append(ids[row.Table], row.ID)
 	}
 	return ids, true
 }

@@ -70,10 +70,3 @@ func (s *Snapshot) Hash(ctx context.Context) (Hash, error) {
 	out.Sum = hex.EncodeToString(all.Sum(nil))
 	return out, nil
 }
-
-// View returns the state in the middle of the transaction, after the entry at
-// index.
-func (t *Tx) View(index uint64) *Snapshot {
-	t.flush(index)
-	return &Snapshot{txn: t.txn.Snapshot(), abandoned: t.abandoned}
-}

@@ -19,7 +19,7 @@ type removal struct {
 }
 
 // Row returns a row, nil if there is none. It must not be changed.
-func (s *Snapshot) Row(row RowID) any { return s.first(row.Table, row.ID) }
+func (s *Snapshot) Row(row RowID) any { return tableNamed(row.Table).get(s, row.ID) }
 
 // Rows returns the ids of a table's rows.
 func (s *Snapshot) Rows(table string) (out []RowID) {
@@ -51,10 +51,9 @@ func (s *Store) Patch(index uint64, whole bool, in io.Reader) error {
 		return err
 	}
 	if whole {
-		next := newGeneration()
-		tx := next.begin()
-		tx.patch(index, changes)
-		close(s.current.Swap(next).abandoned)
+		next := New()
+		next.load().patch(index, changes)
+		s.replaceBy(next)
 		return nil
 	}
 	tx := s.Begin()
@@ -64,20 +63,16 @@ func (s *Store) Patch(index uint64, whole bool, in io.Reader) error {
 
 func (t *Tx) patch(index uint64, changes []change) {
 	for _, c := range changes {
-		if c.row == nil {
-			c.table.remove(t, c.id)
-		} else {
-			must(c.table.restore(t, c.row))
-		}
-		t.touch(c.table.name, index)
+		t.set(c.table, c.id, c.row)
+		t.touch(c.table, index)
 	}
 	t.Commit(index)
 }
 
 type change struct {
 	table *definition
-	row   any    // nil: it is gone
-	id    string // of a row that is gone
+	row   any // nil: it is gone
+	id    string
 }
 
 func readPatch(in io.Reader) (out []change, err error) {
@@ -98,7 +93,7 @@ func readChange(line []byte) (change, error) {
 	if err != nil {
 		return change{}, err
 	}
-	if d.remove == nil {
+	if d.id == nil {
 		return change{}, fmt.Errorf("the table %s cannot be changed by rows", d.name)
 	}
 	if raw == nil {
@@ -115,5 +110,5 @@ func readChange(line []byte) (change, error) {
 	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
 		return change{}, fmt.Errorf("a row of table %s is followed by other data", d.name)
 	}
-	return change{table: d, row: row}, nil
+	return change{table: d, row: row, id: d.id(row)}, nil
 }

@@ -33,17 +33,7 @@ func (t Table[T]) replace(tx *Tx, index uint64, from *Snapshot) {
 		next := *row
 		m := t.meta(&next)
 		m.CreateIndex, m.ModifyIndex = min(m.CreateIndex, index), index
-		tx.insert(t.Name, t.key(&next), &next)
-		tx.touch(t.Name, index)
+		tx.set(t.def, t.key(&next), &next)
+		tx.touch(t.def, index)
 	}
-}
-
-// Last returns the row with the greatest id, nil if the table is empty.
-func (t Table[T]) Last(s *Snapshot) *T {
-	raw, err := s.txn.Last(t.Name, "id")
-	must(err)
-	if raw == nil {
-		return nil
-	}
-	return raw.(*T)
 }

@@ -95,9 +95,8 @@ func recordPrefix(table string) string { return `{"t":` + strconv.Quote(table) +
 func (s *Store) Restore(r io.Reader) error {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(make([]byte, 64<<10), maxRecord)
-	next := newGeneration()
-	tx := next.begin()
-	defer tx.Abort() // no effect after Commit
+	next := New()
+	tx := next.load()
 	h, err := readHeader(lines)
 	if err != nil {
 		return err
@@ -107,13 +106,11 @@ func (s *Store) Restore(r io.Reader) error {
 	}
 	for table, index := range h.Tables {
 		if index > 0 {
-			tx.touch(table, index)
+			tx.touch(tableNamed(table), index)
 		}
 	}
-	tx.putIndex(eventCount, uint64(Events.Count(&tx.Snapshot)))
 	tx.Commit(h.Index)
-	old := s.current.Swap(next)
-	close(old.abandoned)
+	s.replaceBy(next)
 	return nil
 }
 

@@ -2,214 +2,172 @@
 // immutable tables with watches. Only package command writes to it, and only
 // from log entries.
 //
-// Readers take a Snapshot, which is immutable and cheap, and wait on it for the
+// Readers take a Snapshot, which is immutable and costs nothing, and wait on it for the
 // next change, so that they miss none between reading and waiting.
 package state
 
 import (
 	"context"
+	"reflect"
+	"slices"
+	"sync"
 	"sync/atomic"
-
-	"github.com/hashicorp/go-memdb"
 )
 
 // Store is the current state. Any number of readers may use it while one
 // writer (the state machine) commits.
 type Store struct {
-	current atomic.Pointer[generation]
-}
-
-// generation is a database; a restore replaces it by a new one.
-type generation struct {
-	db        *memdb.MemDB
-	abandoned chan struct{} // closed when a restore has replaced the generation
-	changes   *changes
+	writer  sync.Mutex // held by the transaction
+	current atomic.Pointer[Snapshot]
 }
 
 // New returns an empty state.
 func New() *Store {
+	empty := &Snapshot{audit: &auditRows{}, changes: &changes{}, changed: make(chan struct{})}
+	for _, d := range registered {
+		data := &tableData{changed: make(chan struct{})}
+		for range 1 + len(d.secondary) {
+			data.indexes = append(data.indexes, newIndex())
+		}
+		empty.tables = append(empty.tables, data)
+	}
 	s := &Store{}
-	s.current.Store(newGeneration())
+	s.current.Store(empty)
 	return s
 }
 
-func newGeneration() *generation {
-	db, err := memdb.NewMemDB(schema())
-	if err != nil {
-		panic("state: schema is invalid: " + err.Error()) // a fault in this package's table list
+// replaceBy gives s the state of a store that nobody else uses, and wakes all who wait.
+func (s *Store) replaceBy(other *Store) {
+	s.writer.Lock()
+	defer s.writer.Unlock()
+	old := s.current.Swap(other.Snapshot())
+	for _, data := range old.tables {
+		close(data.changed)
 	}
-	// An existing row has a watch channel of its own; that of a missing one
-	// would also fire for changes of other rows.
-	txn := db.Txn(true)
-	for _, name := range append(tableNames(), appliedRow) {
-		must(txn.Insert(indexTable, &indexRow{Table: name}))
-	}
-	txn.Commit()
-	return &generation{db: db, abandoned: make(chan struct{}), changes: &changes{}}
+	close(old.changed)
 }
 
 // Index is the index of the last applied entry.
 func (s *Store) Index() uint64 { return s.Snapshot().Index() }
 
 // Snapshot returns an immutable view of the state as it is now.
-func (s *Store) Snapshot() *Snapshot {
-	g := s.current.Load()
-	return &Snapshot{txn: g.db.Txn(false), abandoned: g.abandoned, changes: g.changes}
-}
+func (s *Store) Snapshot() *Snapshot { return s.current.Load() }
 
 // Begin starts the only write transaction. The caller must end it by Commit
 // or Abort. Concurrent calls wait for each other.
 func (s *Store) Begin() *Tx {
-	g := s.current.Load()
-	tx := g.begin()
-	tx.base, tx.own = g.db.Txn(false), map[rowID]any{} // after begin, which waits for other writers
+	tx := s.load()
+	tx.written = map[RowID]struct{}{}
 	return tx
 }
 
-func (g *generation) begin() *Tx {
-	return &Tx{Snapshot: Snapshot{txn: g.db.Txn(true), abandoned: g.abandoned, changes: g.changes}}
+// load is Begin for the first rows of a state. Which ones they are is not recorded.
+func (s *Store) load() *Tx {
+	s.writer.Lock()
+	tx := &Tx{Snapshot: *s.Snapshot(), store: s}
+	tx.tables, tx.drafts = slices.Clone(tx.tables), make([]draft, len(registered))
+	return tx
 }
 
 // Snapshot is an immutable view; safe for concurrent use.
 type Snapshot struct {
-	txn       *memdb.Txn
-	abandoned <-chan struct{}
-	changes   *changes
-	// For write transactions only:
-	base  *memdb.Txn    // the state before the transaction
-	own   map[rowID]any // rows written, nil for those removed; without the map reads use txn
-	audit *auditRows    // the transaction's version of the audit log, nil as long as it is unchanged
-}
-
-type rowID struct{ table, id string }
-
-// first returns the row with the id, or nil. A write transaction does not read from its memdb transaction: memdb would then
-// copy each path of the tree again for every write, instead of once.
-func (s *Snapshot) first(table, id string) any {
-	from := s.txn
-	if s.own != nil {
-		if row, known := s.own[rowID{table, id}]; known {
-			return row
-		}
-		from = s.base
-	}
-	raw, err := from.First(table, "id", id)
-	must(err)
-	return raw
+	index   uint64
+	tables  []*tableData // in the order of registered
+	audit   *auditRows
+	changes *changes      // a restore begins new ones
+	changed chan struct{} // closed when a later view is committed
+	drafts  []draft       // in the order of registered; nil, except in a transaction
 }
 
 // Index returns the log index of the view.
-func (s *Snapshot) Index() uint64 {
-	raw, err := s.txn.First(indexTable, "id", appliedRow)
-	if err != nil || raw == nil {
-		return 0
-	}
-	return raw.(*indexRow).Index
-}
+func (s *Snapshot) Index() uint64 { return s.index }
 
 // TableIndex returns the log index of a table's last change, 0 if there was none.
 func (s *Snapshot) TableIndex(table string) uint64 {
-	raw, err := s.txn.First(indexTable, "id", table)
-	if err != nil || raw == nil {
+	d := tableNamed(table)
+	if d == nil {
 		return 0
 	}
-	return raw.(*indexRow).Index
+	return s.tables[d.number].index
 }
 
 // Wait blocks until one of the tables has changed since the view was taken,
 // the state was replaced by a restore, or ctx has ended, whose error it
 // returns. Without tables it waits for any applied entry.
 func (s *Snapshot) Wait(ctx context.Context, tables ...string) error {
-	ws := memdb.NewWatchSet()
-	ws.Add(s.abandoned)
+	on := func(c <-chan struct{}) reflect.SelectCase {
+		return reflect.SelectCase{Dir: reflect.SelectRecv, Chan: reflect.ValueOf(c)}
+	}
+	cases := append(make([]reflect.SelectCase, 0, 2+len(tables)), on(ctx.Done()))
 	if len(tables) == 0 {
-		tables = []string{appliedRow}
+		cases = append(cases, on(s.changed))
 	}
 	for _, name := range tables {
-		ch, _, err := s.txn.FirstWatch(indexTable, "id", name)
-		if err != nil {
-			return err
-		}
-		ws.Add(ch)
+		cases = append(cases, on(s.tables[tableNamed(name).number].changed))
 	}
-	return ws.WatchCtx(ctx)
+	if chosen, _, _ := reflect.Select(cases); chosen == 0 {
+		return ctx.Err()
+	}
+	return nil
 }
 
 // WaitIndex blocks until the store has applied index.
 func (s *Store) WaitIndex(ctx context.Context, index uint64) error {
-	if s.current.Load().changes.committed.Load() >= index {
-		return nil
-	}
-	for {
-		snap := s.Snapshot()
-		if snap.Index() >= index {
-			return nil
-		}
-		if err := snap.Wait(ctx); err != nil {
-			return err
+	for snap := s.Snapshot(); snap.index < index; snap = s.Snapshot() {
+		select {
+		case <-snap.changed:
+		case <-ctx.Done():
+			return ctx.Err()
 		}
 	}
+	return nil
 }
 
 // Tx is the write transaction of the state machine; not safe for concurrent
-// use. Reads through it see its own writes.
+// use. Reads through it see its own writes, except those that are made during the iteration that reads.
 type Tx struct {
 	Snapshot
-	touched map[string]uint64
-}
-
-func (t *Tx) insert(table, id string, row any) {
-	must(t.txn.Insert(table, row))
-	if t.own != nil {
-		t.own[rowID{table, id}] = row
-	}
-}
-
-func (t *Tx) remove(table, id string, row any) {
-	must(t.txn.Delete(table, row))
-	if t.own != nil {
-		t.own[rowID{table, id}] = nil
-	}
+	store    *Store             // nil after the end
+	written  map[RowID]struct{} // or removed; nil: not recorded
+	ownAudit bool               // nobody else has Snapshot.audit
 }
 
 // Commit makes all writes visible at once, with index as the index of the state.
 func (t *Tx) Commit(index uint64) {
-	t.flush(index)
-	t.changes.add(index, t.own) // before anybody sees them
-	t.txn.Commit()
-	t.changes.committed.Store(index)
-}
-
-// flush writes the data that a transaction keeps outside of memdb.
-func (t *Tx) flush(index uint64) {
-	if t.audit != nil {
-		now := *t.audit
-		must(t.txn.Insert(Audit.Name, &now))
+	next := t.Snapshot
+	next.index, next.drafts, next.changed = index, nil, make(chan struct{})
+	t.changes.add(index, t.written, Tasks.Count(&next)) // before anybody sees them
+	old := t.store.current.Swap(&next)
+	for _, d := range t.drafts {
+		if d.before != nil {
+			close(d.before.changed)
+		}
 	}
-	for table, at := range t.touched {
-		t.putIndex(table, at)
-	}
-	t.putIndex(appliedRow, index)
+	close(old.changed)
+	t.Abort()
 }
 
-// Abort discards all writes.
-func (t *Tx) Abort() { t.txn.Abort() }
-
-func (t *Tx) touch(table string, index uint64) {
-	if t.touched == nil {
-		t.touched = map[string]uint64{}
-	}
-	t.touched[table] = index
-}
-
-func (t *Tx) putIndex(table string, index uint64) {
-	must(t.txn.Insert(indexTable, &indexRow{Table: table, Index: index}))
-}
-
-// must panics on errors of memdb, which only a wrong table list can cause: if
-// the node went on, it would diverge from the others.
-func must(err error) {
-	if err != nil {
-		panic("state: " + err.Error())
+// Abort discards all writes. After Commit it has no effect.
+func (t *Tx) Abort() {
+	if t.store != nil {
+		t.store.writer.Unlock()
+		t.store, t.drafts = nil, nil
 	}
 }
+
+// View returns the state in the middle of the transaction, after the entry at
+// index. Nobody must wait on it.
+func (t *Tx) View(index uint64) *Snapshot {
+	view := t.Snapshot
+	view.index, view.drafts, view.tables = index, nil, slices.Clone(t.tables)
+	for i := range t.drafts {
+		if t.drafts[i].own = 0; t.drafts[i].before != nil {
+			view.tables[i] = t.tables[i].next()
+		}
+	}
+	t.ownAudit = false
+	return &view
+}
+
+// touch sets the index of a table's last change.
+func (t *Tx) touch(d *definition, index uint64) { t.table(d).index = index }

@@ -2,17 +2,22 @@ package state
 
 import (
 	"fmt"
-	"reflect"
+	"iter"
 
 	"appliance/raft/model"
-
-	"github.com/hashicorp/go-memdb"
 )
 
 // The tables. Snapshots have them in this order, but may be read in any.
 var (
-	Clusters     = define[model.Cluster]("cluster", func(c *model.Cluster) string { return c.ID })
-	Nodes        = define[model.Node]("nodes", func(n *model.Node) string { return n.ID }, by("name", func(n *model.Node) string { return n.Name }))
+	Clusters = define[model.Cluster]("cluster", func(c *model.Cluster) string { return c.ID })
+	Nodes    = define[model.Node]("nodes", func(n *model.Node) string { return n.ID },
+		by("name", func(n *model.Node) string { return n.Name }),
+		by("master", func(n *model.Node) string {
+			if n.Role == model.RoleMaster && n.Status != model.NodeLeft {
+				return "yes"
+			}
+			return ""
+		}))
 	JoinTokens   = define[model.JoinToken]("join-tokens", func(t *model.JoinToken) string { return t.ID })
 	APITokens    = define[model.APIToken]("api-tokens", func(t *model.APIToken) string { return t.ID })
 	Environments = define[model.Environment]("environments", func(e *model.Environment) string { return e.Name })
@@ -67,79 +72,56 @@ var (
 	Staged = define[model.StagedChunk]("staged", (*model.StagedChunk).Key)
 )
 
-// indexTable keeps, per table, the index of its last change; the row
-// appliedRow is the index of the last applied entry.
-const (
-	indexTable = "index"
-	appliedRow = "*"
-)
-
-type indexRow struct {
-	Table string
-	Index uint64
-}
+// Masters yields the masters that have not left, in the order of ids.
+func Masters(s *Snapshot) iter.Seq[*model.Node] { return Nodes.By(s, "master", "yes") }
 
 // registered tables, in order of definition.
 var registered []*definition
 
-// definition has the untyped functions of a table, for snapshots and the schema.
+// definition has the untyped functions of a table, for snapshots and indexes.
 type definition struct {
-	name    string
-	before  []byte // text before a row in a snapshot
-	schema  *memdb.TableSchema
-	newRow  func() any
-	id      func(row any) string
-	restore func(*Tx, any) error
-	remove  func(tx *Tx, id string) // nil: rows cannot be removed one by one
-	replace func(tx *Tx, index uint64, from *Snapshot)
-	each    func(s *Snapshot, fn func(row any) error) error // in the order of ids
-	count   func(*Snapshot) int
+	name      string
+	before    []byte // text before a row in a snapshot
+	number    int    // in registered
+	secondary []secondary
+	newRow    func() any
+	id        func(row any) string // nil: rows cannot be read or removed one by one
+	restore   func(*Tx, any) error
+	replace   func(tx *Tx, index uint64, from *Snapshot)
+	each      func(s *Snapshot, fn func(row any) error) error // in the order of ids
+	count     func(*Snapshot) int
 }
 
-type secondary[T any] struct {
-	name string
-	key  func(*T) string
+func register(d *definition) {
+	d.number, d.before = len(registered), []byte(recordPrefix(d.name))
+	registered = append(registered, d)
 }
 
-func by[T any](name string, key func(*T) string) secondary[T] { return secondary[T]{name, key} }
+// get returns the row with the id, or nil.
+func (d *definition) get(s *Snapshot, id string) any {
+	e, _ := s.tables[d.number].indexes[0].Get(entry{id: id})
+	return e.row
+}
 
-func define[T any](name string, key func(*T) string, indexes ...secondary[T]) Table[T] {
-	t := Table[T]{Name: name, key: key, meta: func(row *T) *model.Meta {
+func by[T any](name string, value func(*T) string) secondary {
+	return secondary{name, func(row any) string { return value(row.(*T)) }}
+}
+
+func define[T any](name string, key func(*T) string, indexes ...secondary) Table[T] {
+	t := Table[T]{Name: name, def: &definition{}, key: key, meta: func(row *T) *model.Meta {
 		return any(row).(interface{ Record() *model.Meta }).Record()
 	}}
-	schema := &memdb.TableSchema{Name: name, Indexes: map[string]*memdb.IndexSchema{
-		"id": {Name: "id", Unique: true, Indexer: keyIndexer[T]{key: key, id: true}},
-	}}
-	for _, s := range indexes {
-		schema.Indexes[s.name] = &memdb.IndexSchema{Name: s.name, AllowMissing: true, Indexer: keyIndexer[T]{key: s.key}}
-	}
-	registered = append(registered, &definition{
-		name: name, before: []byte(recordPrefix(name)), schema: schema,
-		newRow:  func() any { return reflect.New(reflect.TypeFor[T]()).Interface() },
+	*t.def = definition{
+		name: name, secondary: indexes,
+		newRow:  func() any { return new(T) },
 		id:      func(row any) string { return key(row.(*T)) },
 		restore: func(tx *Tx, row any) error { t.restore(tx, row.(*T)); return nil },
-		remove: func(tx *Tx, id string) {
-			if old := t.Get(&tx.Snapshot, id); old != nil {
-				tx.remove(t.Name, id, old)
-			}
-		},
 		replace: t.replace,
 		each:    t.each,
 		count:   t.Count,
-	})
-	return t
-}
-
-func schema() *memdb.DBSchema {
-	s := &memdb.DBSchema{Tables: map[string]*memdb.TableSchema{
-		indexTable: {Name: indexTable, Indexes: map[string]*memdb.IndexSchema{
-			"id": {Name: "id", Unique: true, Indexer: keyIndexer[indexRow]{key: func(r *indexRow) string { return r.Table }, id: true}},
-		}},
-	}}
-	for _, d := range registered {
-		s.Tables[d.name] = d.schema
 	}
-	return s
+	register(t.def)
+	return t
 }
 
 func tableNames() []string {

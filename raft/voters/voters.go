@@ -99,10 +99,7 @@ func (r *Reconciler) masters(snap *state.Snapshot, members []raft.Member, now ti
 		h.Answers = true
 		health[id] = h
 	}
-	for n := range state.Nodes.All(snap) {
-		if n.Role != model.RoleMaster || n.Status == model.NodeLeft {
-			continue
-		}
+	for n := range state.Masters(snap) {
 		h := health[n.ID]
 		out = append(out, autopilot.Master{ID: n.ID, Addr: r.Addr(n), Alive: h.Answers, Since: r.since(n.ID, h.Answers, now),
 			CaughtUp: h.CaughtUp, Unfit: len(h.Unfit) > 0})
