@@ -229,21 +229,33 @@ func (g *Gossip) rejoin(all bool) {
 	if g.cfg.Seeds == nil {
 		return
 	}
-	known := map[string]bool{g.Addr(): true}
-	if !all {
-		for _, m := range g.Members() { // not memberlist's list: it modifies the nodes that it has returned
-			if m.Alive {
-				known[net.JoinHostPort(m.Addr, strconv.Itoa(m.Port))] = true
-			}
-		}
-	}
-	missing := slices.DeleteFunc(slices.Clone(g.cfg.Seeds()), func(s string) bool { return known[s] })
+	self := g.Addr()
+	missing := slices.DeleteFunc(slices.Clone(g.cfg.Seeds()), func(s string) bool { return s == self || !all && g.livesAt(s) })
 	if len(missing) == 0 {
 		return
 	}
 	if _, err := g.list.Join(missing); err != nil {
 		g.cfg.Log.Debug("gossip seeds do not answer", "seeds", missing, "err", err)
 	}
+}
+
+// livesAt reports whether a live member has the address "ip:port".
+func (g *Gossip) livesAt(addr string) bool {
+	host, text, _ := net.SplitHostPort(addr)
+	port, _ := strconv.Atoi(text)
+	return g.Hears(func(m Member) bool { return m.Port == port && m.Addr == host })
+}
+
+// Hears reports whether there is a live member for which is returns true. It must not call methods of g.
+func (g *Gossip) Hears(is func(Member) bool) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, m := range g.members { // not memberlist's list: it modifies the nodes that it has returned
+		if m.Alive && is(m) {
+			return true
+		}
+	}
+	return false
 }
 
 // Leave announces that this node leaves, so that others need not detect it, and

@@ -73,13 +73,12 @@ func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 // Sample adds the other nodes and the links to a sample. leader is a node id, "" if
 // unknown; voters are the ids of the masters that vote.
 func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
-	nodes := map[string]*model.Node{}
-	s.Masters, s.Nodes, s.Leader, s.Links = nil, nil, "", nil
-	for m := range state.Nodes.All(c.Store.Snapshot()) {
+	snap := c.Store.Snapshot()
+	s.Masters, s.Nodes, s.Leader, s.Links = nil, s.Nodes[:0], "", nil
+	for m := range state.Nodes.All(snap) {
 		if m.Status == model.NodeLeft {
 			continue
 		}
-		nodes[m.ID] = m
 		member := doctor.Member{Name: m.Name, Version: m.Version, Alive: c.Members.Answers(m.ID), Down: m.Status == model.NodeDown}
 		if m.ID != c.ID && !m.StartedAt.IsZero() {
 			_, member.Since = c.Gossip.Alive(m.ID)
@@ -89,12 +88,12 @@ func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 			s.Masters = append(s.Masters, member) // the loss of a standby stops nothing
 		}
 	}
-	if n := nodes[leader]; n != nil {
+	if n := present(snap, leader); n != nil {
 		s.Leader = n.Name
 	}
-	s.Volumes, s.Backup = c.volumes(nodes)
+	s.Volumes, s.Backup = c.volumes(snap)
 	for _, f := range c.faults(s.Now) {
-		from, to := nodes[f.From], nodes[f.To]
+		from, to := present(snap, f.From), present(snap, f.To)
 		// If only one direction works, gossip may wrongly count a node as dead.
 		alive := f.Kind == gossip.FaultOneWay || c.Members.Alive(f.From) && c.Members.Alive(f.To)
 		if from != nil && to != nil && alive && !c.hasExpired(f) {
@@ -104,15 +103,18 @@ func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 	}
 }
 
-func (c *Service) volumes(nodes map[string]*model.Node) (out []doctor.Volume, b doctor.Backup) {
-	possible := 0
-	for id, n := range nodes {
-		if n.Role == model.RoleMaster && c.Members.Answers(id) {
-			possible++
-		}
+// present returns a node that has not left, or nil.
+func present(snap *state.Snapshot, id string) *model.Node {
+	if n := state.Nodes.Get(snap, id); n != nil && n.Status != model.NodeLeft {
+		return n
 	}
+	return nil
+}
+
+func (c *Service) volumes(snap *state.Snapshot) (out []doctor.Volume, b doctor.Backup) {
+	_, possible := c.Members.CountMasters()
 	b.At = c.Members.Cluster().BackedUp
-	for row := range state.Volumes.All(c.Store.Snapshot()) {
+	for row := range state.Volumes.All(snap) {
 		if row.Local { // neither copies nor backups are expected
 			continue
 		}
@@ -121,7 +123,7 @@ func (c *Service) volumes(nodes map[string]*model.Node) (out []doctor.Volume, b 
 		}
 		v := doctor.Volume{Name: row.Name, Possible: possible}
 		for _, id := range row.InSync {
-			if n := nodes[id]; n != nil {
+			if n := present(snap, id); n != nil {
 				v.Complete = append(v.Complete, n.Name)
 				if c.Members.Answers(id) {
 					v.Alive++

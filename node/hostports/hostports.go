@@ -41,6 +41,11 @@ type Filter struct {
 	Report func(part, why, fix string) // reports a broken part to the doctor, or with an empty why that it works
 
 	tried atomic.Bool // whether the present state was applied once, or could not be
+
+	// Of Run:
+	from     []netip.Prefix // see sources
+	fromOf   state.Version
+	fromTime time.Time
 }
 
 // awaitLimit is how long containers wait for a filter. A node without any state makes none.
@@ -128,28 +133,7 @@ func (f *Filter) wanted(s *state.Snapshot) (h *network.HostPorts, known bool) {
 	if command.ClusterLevel(s) < levelClosed {
 		return nil, true
 	}
-	h = &network.HostPorts{}
-	from := func(addr string) {
-		if ip, err := netip.ParseAddr(addr); err == nil {
-			h.From = append(h.From, netip.PrefixFrom(ip, ip.BitLen()))
-		}
-	}
-	for n := range state.Nodes.All(s) {
-		if n.Status != model.NodeLeft {
-			from(n.Addr)
-			from(f.Where(n.ID))
-		}
-	}
-	for c := range state.Clusters.All(s) {
-		from(c.VIP)
-		for _, open := range c.OpenTo {
-			if p, err := netip.ParsePrefix(open); err == nil {
-				h.From = append(h.From, p)
-			}
-		}
-	}
-	slices.SortFunc(h.From, netip.Prefix.Compare)
-	h.From = slices.Compact(h.From)
+	h = &network.HostPorts{From: f.sources(s)}
 	r := sched.PortRange(self)
 	h.Ports = append(h.Ports, network.PortRange{First: uint16(r[0]), Last: uint16(r[1])})
 	for t := range state.Tasks.By(s, "node", f.Node) {
@@ -162,4 +146,33 @@ func (f *Filter) wanted(s *state.Snapshot) (h *network.HostPorts, known bool) {
 	}
 	slices.SortFunc(h.Ports, func(a, b network.PortRange) int { return int(a.First) - int(b.First) })
 	return h, true
+}
+
+// sources returns who may connect. A large cluster has thousands of addresses, so they are not listed anew for each task.
+func (f *Filter) sources(s *state.Snapshot) (out []netip.Prefix) {
+	if !s.Changed(f.fromOf, state.Nodes.Name, state.Clusters.Name) && time.Since(f.fromTime) < every {
+		return f.from
+	}
+	add := func(addr string) {
+		if ip, err := netip.ParseAddr(addr); err == nil {
+			out = append(out, netip.PrefixFrom(ip, ip.BitLen()))
+		}
+	}
+	for n := range state.Nodes.All(s) {
+		if n.Status != model.NodeLeft {
+			add(n.Addr)
+			add(f.Where(n.ID))
+		}
+	}
+	for c := range state.Clusters.All(s) {
+		add(c.VIP)
+		for _, open := range c.OpenTo {
+			if p, err := netip.ParsePrefix(open); err == nil {
+				out = append(out, p)
+			}
+		}
+	}
+	slices.SortFunc(out, netip.Prefix.Compare)
+	f.from, f.fromOf, f.fromTime = slices.Compact(out), s.Version(), time.Now()
+	return f.from
 }

@@ -3,6 +3,7 @@
 package ingress
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -20,16 +21,29 @@ import (
 	"appliance/raft/state"
 )
 
-// ingressTable derives the proxies' routes and services from the state and the
-// catalog. If two apps have the same host and path, the older one keeps it.
-func ingressTable(snap *state.Snapshot, catalog *discovery.Table) (routes []lb.Route, services []lb.Service) {
-	apps := slices.SortedFunc(state.Apps.All(snap), func(a, b *model.App) int { return int(a.CreateIndex) - int(b.CreateIndex) })
-	taken := map[string]bool{}
-	for _, a := range apps {
-		rel := state.Releases.Get(snap, model.ReleaseKey(a.ID, a.Release))
-		if rel == nil || len(rel.Spec.Ports) == 0 {
-			continue
+// published is an app that visitors reach, with its present release.
+type published struct {
+	app     *model.App
+	release *model.Release
+}
+
+// publishedApps returns those with a route or a public port, the oldest first.
+func publishedApps(snap *state.Snapshot) (out []published) {
+	for a := range state.Apps.All(snap) {
+		if rel := state.Releases.Get(snap, model.ReleaseKey(a.ID, a.Release)); rel != nil && rel.Spec.Visited() {
+			out = append(out, published{a, rel})
 		}
+	}
+	slices.SortStableFunc(out, func(a, b published) int { return cmp.Compare(a.app.CreateIndex, b.app.CreateIndex) })
+	return out
+}
+
+// ingressTable derives the proxies' routes and services from the state and the
+// catalog. If two apps have the same host and path, the first one keeps it.
+func ingressTable(apps []published, snap *state.Snapshot, catalog *discovery.Table) (routes []lb.Route, services []lb.Service) {
+	taken := map[string]bool{}
+	for _, p := range apps {
+		a, rel := p.app, p.release
 		made := map[int]bool{}
 		serve := func(port int) (name string) {
 			name = serviceName(a.ID, port)
@@ -193,8 +207,14 @@ func (i *Routes) swap(table *lb.Table, catalog uint64) {
 // Run replaces the proxy's table at every change until ctx ends. It calls first
 // once the first table is in use.
 func (i *Routes) Run(ctx context.Context, first func()) error {
+	var apps []published
+	var listed state.Version
 	for {
 		snap := i.Store.Snapshot()
+		if snap.Changed(listed, state.Apps.Name, state.Releases.Name) { // most changes are those of tasks
+			apps = publishedApps(snap)
+		}
+		listed = snap.Version()
 		// The catalog is updated a moment after the state. Wait for it, so that
 		// routes and backends match.
 		fresh, cancel := context.WithTimeout(ctx, time.Second)
@@ -202,7 +222,7 @@ func (i *Routes) Run(ctx context.Context, first func()) error {
 		cancel()
 		catalog, changed := i.Catalog.View()
 		i.Proxy.Trust(trustedProxies(snap))
-		routes, services := ingressTable(snap, catalog)
+		routes, services := ingressTable(apps, snap, catalog)
 		table, err := lb.NewTable(routes, services)
 		if err != nil {
 			i.Log.Error("cannot update the routes", "err", err)

@@ -51,7 +51,7 @@ func observe(c *commandtest.Cluster, id string, seq uint64, healthy *bool, once 
 // tableOf derives the proxies' table, which must always be valid.
 func tableOf(t interface{ Fatal(...any) }, c *commandtest.Cluster, live discovery.Liveness) *lb.Table {
 	snap := c.Store.Snapshot()
-	table, err := lb.NewTable(ingressTable(snap, discovery.Catalog(snap, live)))
+	table, err := lb.NewTable(ingressTable(publishedApps(snap), snap, discovery.Catalog(snap, live)))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -234,9 +234,7 @@ func (m *Members) agentSeeds() []string {
 
 func (m *Members) hearsAgent() bool {
 	g := m.gossip.Load()
-	return g != nil && slices.ContainsFunc(g.Members(), func(o gossip.Member) bool {
-		return o.Role == string(model.RoleAgent) && o.Alive
-	})
+	return g != nil && g.Hears(func(o gossip.Member) bool { return o.Role == string(model.RoleAgent) })
 }
 
 // someAgents returns gossip addresses of agents, from the state.

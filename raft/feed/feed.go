@@ -22,13 +22,23 @@ const Path = "/rpc/feed"
 
 const (
 	heartbeat = 250 * time.Millisecond
-	// frameTimeout is how long a follower waits for a frame before it tries another master.
-	frameTimeout = time.Second
+	// slowestHeartbeat is that of the largest clusters, see Heartbeat.
+	slowestHeartbeat = time.Second
+	// frameTimeout is how long a follower waits for a frame before it tries another master: missedBeats heartbeats.
+	frameTimeout = missedBeats * heartbeat
+	missedBeats  = 4
 	// writeLimit is how long a follower may not read before its stream ends.
 	writeLimit = 5 * time.Second
 	maxFrame   = raft.MaxPayload + 4096
 	chunk      = 64 << 10 // bytes of a snapshot in one frame
 )
+
+// Heartbeat returns the interval of heartbeats for which an agent asks that holds a part of a cluster with so many nodes. It
+// grows from 1,000 nodes on: heartbeats are most of what idle agents cost a master, and a master that is late for a moment
+// should not lose thousands of them to the others.
+func Heartbeat(nodes int) time.Duration {
+	return min(time.Duration(1+nodes/1000)*heartbeat, slowestHeartbeat)
+}
 
 // Kinds of frames. A frame is: length of the rest (4 bytes, big endian), kind, body. Numbers in the body have 8 bytes,
 // big endian.

@@ -52,10 +52,15 @@ type Status struct {
 	Commit  uint64    `json:"commit"`  // commit index of the master in its last heartbeat
 	Contact time.Time `json:"contact"` // time of the last frame, zero if there was none
 	Loaded  time.Time `json:"loaded"`  // when the state that the node started with was last known to be current, zero if it had none
+
+	every time.Duration // of the heartbeats that the last stream was asked for; 0: the usual ones
 }
 
 // Stale reports whether this node's state may be outdated: it has no contact with a master.
-func (s Status) Stale(now time.Time) bool { return now.Sub(s.Contact) > 2*frameTimeout }
+func (s Status) Stale(now time.Time) bool { return now.Sub(s.Contact) > 2*s.timeout() }
+
+// timeout is how long a stream may be without a frame.
+func (s Status) timeout() time.Duration { return max(frameTimeout, missedBeats*s.every) }
 
 // NewFollower loads the snapshot that an earlier process saved, if it is intact. The replica has that state until Run
 // reaches a master.
@@ -150,12 +155,14 @@ func (f *Follower) follow(ctx context.Context, addr string) (frames int, err err
 	defer cancel(nil)
 	watchdog := time.AfterFunc(frameTimeout, func() { cancel(errSilent) })
 	defer watchdog.Stop()
-	body, part, err := f.open(ctx, addr)
+	plan := f.plan(ctx, addr)
+	body, err := f.open(ctx, addr, &plan)
 	if err != nil {
 		return 0, err
 	}
 	defer body.Close()
-	if part {
+	timeout := Status{every: plan.every}.timeout()
+	if plan.part {
 		reach := f.reachEarly(ctx, addr)
 		defer reach()
 	}
@@ -169,13 +176,13 @@ func (f *Follower) follow(ctx context.Context, addr string) (frames int, err err
 			}
 			return frames, err
 		}
-		watchdog.Reset(frameTimeout)
+		watchdog.Reset(timeout)
 		frames++
-		f.noteFrame(addr, fr)
+		f.noteFrame(addr, plan, fr)
 		if fr.kind == kindHeartbeat {
 			f.checkMaster(ctx, check, addr, fr, cancel)
 			if now := time.Now(); now.After(review) {
-				if review = now.Add(reviewEvery); f.wantsPart(ctx, addr) != part {
+				if review = now.Add(reviewEvery); f.plan(ctx, addr) != plan {
 					return frames, errPartly
 				}
 			}
@@ -210,13 +217,13 @@ func (f *Follower) request(ctx context.Context, addr, extra string) (io.ReadClos
 }
 
 // noteFrame updates the status after a frame.
-func (f *Follower) noteFrame(addr string, fr frame) {
+func (f *Follower) noteFrame(addr string, p plan, fr frame) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.status.Master == "" {
 		f.conf.Log.Info("following the log", "master", addr, "index", f.conf.Replica.Applied())
 	}
-	f.status.Master, f.status.Contact = addr, time.Now()
+	f.status.Master, f.status.Contact, f.status.every = addr, time.Now(), p.every
 	if fr.kind == kindHeartbeat {
 		f.status.Commit = fr.nums[1]
 	}

@@ -42,16 +42,22 @@ const (
 	maxPart      = 1 << 30 // bytes of one change
 )
 
-var errPartly = errors.New("the size of the cluster has changed what this node holds")
+var errPartly = errors.New("the size of the cluster has changed what this node needs")
 
 // Partly reports whether this node holds only a part of the state.
 func (f *Follower) Partly() bool { return f.part.Load() }
 
-// wantsPart reports whether this node should hold a part. A new node asks a master for the size of the cluster.
-func (f *Follower) wantsPart(ctx context.Context, addr string) bool {
+// plan is what a follower asks a master for.
+type plan struct {
+	part  bool
+	every time.Duration // of the heartbeats of a part
+}
+
+// plan returns what suits the size of the cluster. A new node asks a master for that.
+func (f *Follower) plan(ctx context.Context, addr string) plan {
 	c := f.conf.Part
 	if c == nil || time.Since(f.parts.refused) < refusedPause {
-		return false
+		return plan{}
 	}
 	nodes := state.Nodes.Count(c.Store.Snapshot())
 	if f.conf.Replica.Applied() == 0 {
@@ -59,11 +65,14 @@ func (f *Follower) wantsPart(ctx context.Context, addr string) bool {
 		ctx, cancel := context.WithTimeout(ctx, frameTimeout)
 		defer cancel()
 		if err := wire.Get(ctx, f.conf.Client, "https://"+addr+PathPart, 1<<10, &size); err != nil {
-			return false // the master has an earlier version, or the stream will fail, too
+			return plan{} // the master has an earlier version, or the stream will fail, too
 		}
 		nodes = size.Nodes
 	}
-	return nodes >= c.From || f.part.Load() && 2*nodes >= c.From
+	if nodes >= c.From || f.part.Load() && 2*nodes >= c.From {
+		return plan{true, Heartbeat(nodes)}
+	}
+	return plan{}
 }
 
 // hasMore reports whether a saved part has rows that belong to no part: it was saved while it replaced the whole. Nobody
@@ -97,21 +106,20 @@ func (f *Follower) keepNamed() {
 	}
 }
 
-// open begins a stream, of a part if that is wanted and the master knows it.
-func (f *Follower) open(ctx context.Context, addr string) (body io.ReadCloser, part bool, err error) {
-	if f.wantsPart(ctx, addr) {
-		body, err := f.requestPart(ctx, addr)
+// open begins a stream. It changes the plan if the master does not know parts.
+func (f *Follower) open(ctx context.Context, addr string, p *plan) (io.ReadCloser, error) {
+	if p.part {
+		body, err := f.requestPart(ctx, addr, p.every)
 		if body != nil || err != nil {
-			return body, true, err
+			return body, err
 		}
-		f.parts.refused = time.Now()
+		f.parts.refused, *p = time.Now(), plan{}
 	}
 	extra := ""
 	if f.reset || f.part.Load() {
 		extra = "&snapshot=1"
 	}
-	body, err = f.request(ctx, addr, extra)
-	return body, false, err
+	return f.request(ctx, addr, extra)
 }
 
 // held returns the apps of which a view has rows: some are left of a deleted one.
@@ -127,7 +135,7 @@ func held(view *state.Snapshot) []string {
 }
 
 // requestPart returns nil if the master does not know parts.
-func (f *Follower) requestPart(ctx context.Context, addr string) (io.ReadCloser, error) {
+func (f *Follower) requestPart(ctx context.Context, addr string, every time.Duration) (io.ReadCloser, error) {
 	f.parts.more = nil
 	if !f.part.Load() && f.conf.Part.Named != nil {
 		f.mu.Lock()
@@ -135,7 +143,7 @@ func (f *Follower) requestPart(ctx context.Context, addr string) (io.ReadCloser,
 		f.parts.apps = f.parts.apps[:min(len(f.parts.apps), maxNames)]
 		f.mu.Unlock()
 	}
-	req := partRequest{Need: Need{Visitors: f.conf.Part.Visitors()}}
+	req := partRequest{Need: Need{Visitors: f.conf.Part.Visitors()}, Heartbeat: every}
 	f.mu.Lock()
 	req.Apps = append(req.Apps, f.parts.apps...)
 	f.mu.Unlock()
@@ -180,7 +188,7 @@ func (f *Follower) receiveRows(fr frame, watchdog *time.Timer) error {
 	if whole {
 		f.part.Store(true) // before: see Save
 		watchdog.Stop()
-		defer watchdog.Reset(frameTimeout)
+		defer watchdog.Reset(f.Status().timeout())
 	}
 	err := f.conf.Replica.Patch(fr.nums[0], fr.nums[1], fr.nums[2], bytes.NewReader(rows))
 	if err != nil {

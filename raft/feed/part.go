@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"math/rand/v2"
 	"net/http"
 	"slices"
 	"time"
@@ -27,6 +28,8 @@ type partRequest struct {
 	Index uint64   `json:"index"` // of the last entry; 0: it has nothing
 	Term  uint64   `json:"term"`
 	Has   []string `json:"has"` // apps whose rows it has
+	// Heartbeat is the interval that it asks for. Masters of earlier versions have the shortest one.
+	Heartbeat time.Duration `json:"heartbeat,omitempty"`
 }
 
 // clusterSize is the answer to a GET of PathPart.
@@ -58,6 +61,7 @@ type part struct {
 	name  string // of the node
 	first uint64 // the last entry that the agent had at the beginning
 	wake  chan struct{}
+	every time.Duration // of heartbeats
 
 	need  Need
 	apps  map[string]bool // whose rows it sends
@@ -117,7 +121,7 @@ func (p *Parts) serve(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "the request is not valid", http.StatusBadRequest)
 		return
 	}
-	s := &part{parts: p, node: peer.ID, name: peer.Name, first: req.Index, wake: make(chan struct{}, 1), need: req.Need, apps: map[string]bool{}, rows: map[state.RowID]struct{}{}, limit: maxRows,
+	s := &part{parts: p, node: peer.ID, name: peer.Name, first: req.Index, every: min(max(req.Heartbeat, heartbeat), slowestHeartbeat), wake: make(chan struct{}, 1), need: req.Need, apps: map[string]bool{}, rows: map[state.RowID]struct{}{}, limit: maxRows,
 		stream: stream{server: p.server, out: bufio.NewWriterSize(w, partBuffer), ctl: http.NewResponseController(w), at: req.Index, gone: r.Context().Done()}}
 	s.whole = req.Index == 0 || p.server.ring.locate(req.Index, req.Term) == gone
 	p.join(s, req.Index, req.Has)
@@ -157,16 +161,15 @@ func (p *Parts) more(ctx context.Context, req holdRequest) (struct{}, error) {
 }
 
 func (s *part) run() error {
-	tick := time.NewTimer(sleep.Next(heartbeat))
+	phase := rand.N(s.every/heartbeat) * heartbeat // so that not all streams write at once
+	next := func() time.Duration { return sleep.NextAfter(time.Now().Add(phase), s.every) }
+	tick := time.NewTimer(next())
 	defer tick.Stop()
+	if err := s.heartbeat(); err != nil { // before its part, which may take longer than the agent waits
+		return err
+	}
 	var behind time.Time
-	beat := true
-	for {
-		if beat { // at first before its part, which may take longer than the agent waits
-			if err := s.heartbeat(); err != nil {
-				return err
-			}
-		}
+	for beat := true; ; {
 		at, rows, whole := s.parts.take(s)
 		switch ahead := at.index < s.at; {
 		case ahead && s.server.master.Established():
@@ -184,6 +187,11 @@ func (s *part) run() error {
 		case time.Since(behind) > lagLimit:
 			return nil
 		}
+		if s.out.Buffered() > 0 { // a heartbeat without rows
+			if err := s.flush(); err != nil {
+				return err
+			}
+		}
 		wake, rest := s.wake, (<-chan time.Time)(nil)
 		if len(rows) >= busyBatch {
 			wake, rest = nil, time.After(busyPause)
@@ -195,7 +203,10 @@ func (s *part) run() error {
 		case <-s.server.done:
 			return nil
 		case <-tick.C:
-			tick.Reset(sleep.Next(heartbeat))
+			tick.Reset(next())
+			if err := s.addHeartbeat(); err != nil {
+				return err
+			}
 			beat = true
 		case <-wake:
 		case <-rest:
@@ -227,33 +238,27 @@ func (s *part) send(at round, rows map[state.RowID]struct{}, whole bool) (err er
 	s.arm()
 	prev := s.at
 	var data []byte
-	add := func(row state.RowID) error {
+	if whole {
+		prev = 0
+		shared, err := s.parts.encodeShared(at.view)
+		if err == nil {
+			shared, err = s.more(shared)
+		}
+		if err != nil {
+			return err
+		}
+		data = slices.Clone(shared)
+	}
+	for row := range rows {
 		if data, err = s.parts.encode(data, at.view, row); err != nil {
 			return err
 		}
-		sent := 0
-		for ; len(data)-sent > chunk; sent += chunk { // a row may be longer than a frame
-			s.arm()
-			if err := s.frame(kindMore, nil, data[sent:sent+chunk]); err != nil {
+		if len(data) > chunk {
+			rest, err := s.more(data)
+			if err != nil {
 				return err
 			}
-		}
-		data = data[:copy(data, data[sent:])]
-		return nil
-	}
-	if whole {
-		prev = 0
-		for _, table := range sharedTables {
-			for _, row := range at.view.Rows(table) {
-				if err := add(row); err != nil {
-					return err
-				}
-			}
-		}
-	}
-	for row := range rows {
-		if err := add(row); err != nil {
-			return err
+			data = data[:copy(data, rest)]
 		}
 	}
 	if err := s.frame(kindRows, []uint64{prev, at.index, at.term}, data); err != nil {
@@ -262,6 +267,15 @@ func (s *part) send(at round, rows map[state.RowID]struct{}, whole bool) (err er
 	s.at = at.index
 	s.buf = nil // it may be large, and most changes are small
 	return s.flush()
+}
+
+// more sends data in kindMore frames, except for the rest that fits into one: a row may be longer than that.
+func (s *part) more(data []byte) (rest []byte, err error) {
+	for ; len(data) > chunk && err == nil; data = data[chunk:] {
+		s.arm()
+		err = s.frame(kindMore, nil, data[:chunk])
+	}
+	return data, err
 }
 
 func (s *part) frame(kind byte, nums []uint64, data []byte) error {

@@ -59,15 +59,7 @@ func visited(view *state.Snapshot, app string) bool {
 		return false
 	}
 	r := state.Releases.Get(view, model.ReleaseKey(app, a.Release))
-	if r == nil {
-		return false
-	}
-	for _, p := range r.Spec.Ports {
-		if p.Public != 0 {
-			return true
-		}
-	}
-	return len(r.Spec.Published()) > 0
+	return r != nil && r.Spec.Visited()
 }
 
 // Parts serves agents that hold only a part of the state: they get the rows that have changed instead of entries. It looks
@@ -87,6 +79,9 @@ type Parts struct {
 
 	encoding sync.Mutex
 	encoded  map[state.RowID]encoded // of sharedTables: they are sent to all
+
+	joining sync.Mutex // before encoding
+	common  common
 }
 
 // round is a state that can be sent. view may have later changes than the entry at index.
@@ -97,6 +92,12 @@ type round struct {
 
 type encoded struct {
 	row any // as long as it is the same, so is the text
+	raw []byte
+}
+
+// common has the records of all rows of sharedTables, with which each part begins.
+type common struct {
+	of  state.Version
 	raw []byte
 }
 
@@ -384,4 +385,24 @@ func (p *Parts) encode(b []byte, view *state.Snapshot, row state.RowID) ([]byte,
 		}
 	}
 	return append(b, e.raw...), nil
+}
+
+// encodeShared returns the records of all rows of sharedTables, which must not be modified. They are listed once for all
+// agents that come at the same time.
+func (p *Parts) encodeShared(view *state.Snapshot) (raw []byte, err error) {
+	p.joining.Lock()
+	defer p.joining.Unlock()
+	if !view.Changed(p.common.of, sharedTables...) {
+		return p.common.raw, nil
+	}
+	raw = make([]byte, 0, len(p.common.raw)+len(p.common.raw)/8)
+	for _, table := range sharedTables {
+		for _, row := range view.Rows(table) {
+			if raw, err = p.encode(raw, view, row); err != nil {
+				return nil, err
+			}
+		}
+	}
+	p.common = common{view.Version(), raw}
+	return raw, nil
 }

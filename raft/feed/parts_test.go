@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -417,5 +418,37 @@ func TestSavedWholeIsNoPart(t *testing.T) {
 	tx.Commit(2)
 	if !hasMore(store.Snapshot()) {
 		t.Error("the whole counts as a part")
+	}
+}
+
+// Masters of a very large cluster send fewer heartbeats, and its agents do not take that for a loss.
+func TestAgentsOfVeryLargeClustersWaitForLaterHeartbeats(t *testing.T) {
+	l := newLarge(t, 1)
+	var joins []command.Command
+	for i := 0; Heartbeat(i) < slowestHeartbeat; i++ {
+		id := fmt.Sprint("b", i)
+		joins = append(joins, &command.RegisterNode{At: time.Unix(0, 0), Node: model.Node{ID: id, Name: id, Role: model.RoleAgent, Addr: "192.0.2.9", Status: model.NodeReady}})
+	}
+	for some := range slices.Chunk(joins, 500) {
+		batch, err := command.NewBatch(some...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.do(batch)
+	}
+	a := l.agent("a1", t.TempDir(), 1, false)
+	if err := a.store.WaitIndex(t.Context(), l.current().Index()); err != nil {
+		t.Fatal(err)
+	}
+	contacts := map[time.Time]bool{}
+	const beats = 4
+	for end := time.Now().Add(beats * slowestHeartbeat); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+		st := a.Status()
+		if contacts[st.Contact] = true; st.Master == "" || st.Stale(time.Now().Add(slowestHeartbeat)) {
+			t.Fatalf("the agent has lost its master: %+v", st)
+		}
+	}
+	if len(contacts) > beats+2 {
+		t.Errorf("%d frames in the time of %d heartbeats", len(contacts), beats)
 	}
 }

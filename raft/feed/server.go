@@ -89,6 +89,7 @@ type stream struct {
 	needsSnapshot bool
 	gone          <-chan struct{} // closed when the follower has disconnected
 	buf           []byte
+	armed         time.Time // see arm
 }
 
 func (s *stream) run() error {
@@ -161,6 +162,13 @@ func (s *stream) entries(items []item) error {
 }
 
 func (s *stream) heartbeat() error {
+	if err := s.addHeartbeat(); err != nil {
+		return err
+	}
+	return s.flush()
+}
+
+func (s *stream) addHeartbeat() error {
 	s.arm()
 	m := s.server.master
 	var behind []byte
@@ -168,10 +176,8 @@ func (s *stream) heartbeat() error {
 		behind = []byte{1}
 	}
 	s.buf = appendFrame(s.buf[:0], kindHeartbeat, []uint64{m.Replica().Applied(), m.CommitIndex()}, behind)
-	if _, err := s.out.Write(s.buf); err != nil {
-		return err
-	}
-	return s.flush()
+	_, err := s.out.Write(s.buf)
+	return err
 }
 
 func (s *stream) snapshot() error {
@@ -221,8 +227,16 @@ func (c *chunker) Write(b []byte) (int, error) {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// arm sets the deadline of the next writes.
-func (s *stream) arm() { _ = s.ctl.SetWriteDeadline(time.Now().Add(writeLimit)) }
+// armEvery is how often the deadline is moved, which costs about as much as a write.
+const armEvery = 2 * time.Second
+
+// arm gives the next writes at least writeLimit.
+func (s *stream) arm() {
+	if now := time.Now(); now.Sub(s.armed) >= armEvery {
+		s.armed = now
+		_ = s.ctl.SetWriteDeadline(now.Add(armEvery + writeLimit))
+	}
+}
 
 func (s *stream) flush() error {
 	if err := s.out.Flush(); err != nil {

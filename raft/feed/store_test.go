@@ -115,7 +115,7 @@ func TestLoadedStateHasItsTime(t *testing.T) {
 			for range 100 {
 				time.Sleep(time.Second)
 				contact = time.Now()
-				f.noteFrame("m1", frame{kind: kindHeartbeat, nums: [3]uint64{1, 1, 1}})
+				f.noteFrame("m1", plan{}, frame{kind: kindHeartbeat, nums: [3]uint64{1, 1, 1}})
 			}
 			time.Sleep(10 * time.Hour) // without masters
 		})

@@ -238,6 +238,11 @@ func (s *AppSpec) Published() []Route {
 	return s.Routes
 }
 
+// Visited reports whether visitors reach the app: it has a route or a public port.
+func (s *AppSpec) Visited() bool {
+	return len(s.Published()) > 0 || slices.ContainsFunc(s.Ports, func(p Port) bool { return p.Public != 0 })
+}
+
 // DefaultRoutes returns the route from the host NAME-ENV to the first port, if
 // there is one.
 func (s *AppSpec) DefaultRoutes() []Route {

@@ -82,5 +82,10 @@ func (s *Snapshot) Since(v Version) (ids map[string][]string, known bool) {
 	return ids, true
 }
 
+// Changed reports whether one of the tables may differ in another version, which may be the zero value.
+func (s *Snapshot) Changed(v Version, tables ...string) bool {
+	return s.changes != v.changes || s.index < v.index || slices.ContainsFunc(tables, func(table string) bool { return s.TableIndex(table) > v.index })
+}
+
 // VersionAt returns the version that the view's state had at an index.
 func (s *Snapshot) VersionAt(index uint64) Version { return Version{s.changes, index} }

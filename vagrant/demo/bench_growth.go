@@ -74,7 +74,7 @@ type crowd struct {
 	core     *core.Follower
 	ca       *pki.CA
 	cluster  string        // id
-	partly   bool          // the agents hold only a part of the state
+	part     time.Duration // see feed.Heartbeat; 0: the agents hold the whole state
 	seq      atomic.Uint64 // of the last status of a task
 	masters  []string
 	gossip   *gossipers
@@ -198,8 +198,8 @@ func (c *crowd) grow(ctx context.Context, nodes int) error {
 			joined = nil
 		}
 	}
-	if !c.partly && nodes >= core.PartFrom { // as the real ones do
-		c.partly = true
+	if nodes >= core.PartFrom && c.part != feed.Heartbeat(nodes) { // as the real ones do
+		c.part = feed.Heartbeat(nodes)
 		for _, a := range c.agents {
 			a.stop()
 			if err := c.follow(a); err != nil {
@@ -289,10 +289,10 @@ func (c *crowd) follow(a *simulated) error {
 	ctx, cancel := context.WithCancel(c.ctx)
 	a.stop = cancel
 	index, term := c.core.Replica().Position()
-	partly := c.partly
+	part := c.part
 	c.running.Go(func() {
 		for ctx.Err() == nil { // an overloaded master loses some
-			if err := a.follow(ctx, keys, c.dials, partly, index, term); err != nil && ctx.Err() == nil {
+			if err := a.follow(ctx, keys, c.dials, part, index, term); err != nil && ctx.Err() == nil {
 				err = fmt.Errorf("a simulated agent lost the feed of %s: %w", a.master, err)
 				c.failures.Store(&err)
 			}
@@ -304,12 +304,12 @@ func (c *crowd) follow(a *simulated) error {
 }
 
 // follow reads the frames of a master's feed: see package feed.
-func (a *simulated) follow(ctx context.Context, keys *pki.Keychain, dials chan struct{}, partly bool, index, term uint64) error {
+func (a *simulated) follow(ctx context.Context, keys *pki.Keychain, dials chan struct{}, part time.Duration, index, term uint64) error {
 	dialer := wire.NewDialer(keys)
 	defer dialer.Close()
 	method, url, body := http.MethodGet, fmt.Sprintf("https://%s%s?from=%d&term=%d", a.master, feed.Path, index, term), ""
-	if partly {
-		method, url, body = http.MethodPost, "https://"+a.master+feed.PathPart, "{}"
+	if part > 0 {
+		method, url, body = http.MethodPost, "https://"+a.master+feed.PathPart, fmt.Sprintf(`{"heartbeat":%d}`, part)
 	}
 	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
 	if err != nil {
