@@ -48,13 +48,17 @@ func (t *Table) update(snap *state.Snapshot, live Liveness, heard <-chan struct{
 			delete(next.services, name)
 		} else {
 			next.services[name] = b.service(t, &next, name)
+			next.LogIndex = max(next.LogIndex, next.services[name].LogIndex)
 		}
+		next.LogIndex = max(next.LogIndex, newestOf(b.ended[name]))
 		changed = changed || next.services[name] != t.services[name]
 	}
-	for _, n := range next.nodes {
-		next.LogIndex = max(next.LogIndex, n.newest())
+	if next.LogIndex < t.LogIndex || health { // otherwise it is newer than all records that have not changed
+		for _, n := range next.nodes {
+			next.LogIndex = max(next.LogIndex, n.newest())
+		}
+		b.addLogIndex(&next)
 	}
-	b.addLogIndex(&next)
 	next.apps = takeClusterIPs(t.apps, snap)
 	if changed || next.LogIndex != t.LogIndex || next.apps.index != t.apps.index && !maps.Equal(next.apps.byName, t.apps.byName) {
 		next.rearrange(t, affected)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	mrand "math/rand/v2"
 	"reflect"
+	"sync"
 	"time"
 
 	hraft "github.com/hashicorp/raft"
@@ -115,10 +116,20 @@ func (n *Node) append(batch []*proposal) {
 // failWhenClosed makes a future return ErrRaftShutdown when over is closed. hashicorp/raft never answers proposals that
 // were still in its queue when it stopped. Its futures have a field for that, which it sets for other requests only.
 func failWhenClosed(f hraft.ApplyFuture, over chan struct{}) {
-	if field := reflect.Indirect(reflect.ValueOf(f)).FieldByName("ShutdownCh"); field.IsValid() && field.CanSet() {
-		field.Set(reflect.ValueOf(over))
+	future := reflect.Indirect(reflect.ValueOf(f))
+	at, known := shutdownField.Load(future.Type())
+	if !known {
+		field, _ := future.Type().FieldByName("ShutdownCh")
+		at, _ = shutdownField.LoadOrStore(future.Type(), field.Index)
+	}
+	if at := at.([]int); at != nil {
+		future.FieldByIndex(at).Set(reflect.ValueOf(over))
 	}
 }
+
+// shutdownField has the index of that field for each type of future, nil if it has none: to look for it takes longer than
+// to encode a proposal.
+var shutdownField sync.Map
 
 // drain waits for the outcomes of pending proposals before raft stops. A leader without a majority steps down
 // after leaseTimeout, so only a hung disk takes longer.

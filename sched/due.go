@@ -18,13 +18,14 @@ type seen struct {
 	heard    <-chan struct{} // of the liveness
 	all      time.Time       // when a round last looked at everything
 	restless map[string]bool // apps for which Step wants to be called again, or whose commands may have failed
+	calm     bool            // the status of no node is to change, unless the nodes or their liveness do
 }
 
 // due returns the tasks of the apps that this round has to look at, by app; false if it must look at everything.
 func (t *term) due(snap *state.Snapshot, now time.Time) (map[string][]*model.Task, bool) {
 	heard := t.livenessChange()
 	last := t.seen
-	t.seen = seen{view: snap, heard: heard, all: last.all, restless: last.restless}
+	t.seen = seen{view: snap, heard: heard, all: last.all, restless: last.restless, calm: last.calm}
 	age := now.Sub(last.all) // negative if the clock was set back
 	if last.view != nil && heard == last.heard && (heard != nil || t.Liveness == nil) && age >= 0 && age < sweepTime {
 		if apps, known := t.changed(last.view, snap); known {

@@ -188,21 +188,16 @@ func (t *term) round(ctx context.Context, snap *state.Snapshot) (next time.Time,
 
 // reconcile returns the commands for nodes, apps and ended tasks.
 func (t *term) reconcile(ctx context.Context, snap *state.Snapshot, now time.Time) (commands []command.Command, next time.Time) {
-	var list []*model.Node
-	nodes := map[string]*model.Node{}
-	for n := range state.Nodes.All(snap) {
-		list = append(list, n)
-		nodes[n.ID] = n
-	}
-	if t.Liveness != nil {
-		commands, next = detectFailures(list, t.Liveness, t.Self, t.started, now, t.deadAfter)
+	tasks, some := t.due(snap, now)
+	if t.Liveness != nil && !(some && t.seen.calm) {
+		commands, next = detectFailures(slices.Collect(state.Nodes.All(snap)), t.Liveness, t.Self, t.started, now, t.deadAfter)
+		t.seen.calm = len(commands) == 0 && next.IsZero()
 		if command.ClusterLevel(snap) < 3 {
 			dropOrphans(commands)
 		}
 	}
 	foreign := map[string][]*model.Task{}
 	apps := state.Apps.All(snap)
-	tasks, some := t.due(snap, now)
 	if some {
 		apps = rows(snap, slices.Sorted(maps.Keys(tasks)))
 	} else {
@@ -221,7 +216,7 @@ func (t *term) reconcile(ctx context.Context, snap *state.Snapshot, now time.Tim
 			commands = append(commands, &command.DeleteApp{App: app.ID, At: now})
 			continue
 		}
-		plan := t.step(ctx, snap, app, tasks[app.ID], nodes, now)
+		plan := t.step(ctx, snap, app, tasks[app.ID], now)
 		commands = append(commands, plan.Commands...)
 		next = earlier(next, plan.Next)
 		if delete(t.seen.restless, app.ID); app.Deployment != "" || len(plan.Commands) > 0 || !plan.Next.IsZero() {
@@ -240,7 +235,7 @@ func (t *term) reconcile(ctx context.Context, snap *state.Snapshot, now time.Tim
 }
 
 // step calls deploy.Step for one app, and adds the receipt when a deployment ends.
-func (t *term) step(ctx context.Context, snap *state.Snapshot, app *model.App, tasks []*model.Task, nodes map[string]*model.Node, now time.Time) deploy.Plan {
+func (t *term) step(ctx context.Context, snap *state.Snapshot, app *model.App, tasks []*model.Task, now time.Time) deploy.Plan {
 	d := state.Deployments.Get(snap, app.Deployment)
 	if d != nil && t.Receipts != nil && !t.measured[d.ID] {
 		t.measured[d.ID] = true
@@ -249,9 +244,11 @@ func (t *term) step(ctx context.Context, snap *state.Snapshot, app *model.App, t
 	in := deploy.Input{
 		App: app, Deployment: d, Tasks: tasks, Now: now, Since: t.started, NewID: t.NewID,
 		Release: releases(snap, app.ID), Ran: func(release uint64) int { return command.Ran(snap, app.ID, release) }, Numbered: command.ClusterLevel(snap) >= command.LevelOneWriter,
-		Node:   func(id string) *model.Node { return nodes[id] },
+		Node:   func(id string) *model.Node { return state.Nodes.Get(snap, id) },
 		Silent: t.silent, Overloaded: t.Overloaded,
-		ReplaceAt: func(task *model.Task) time.Time { return t.moves.replaceAt(task, nodes[task.Node], now) },
+		ReplaceAt: func(task *model.Task) time.Time {
+			return t.moves.replaceAt(task, state.Nodes.Get(snap, task.Node), now)
+		},
 	}
 	t.addObservations(ctx, snap, &in)
 	plan := deploy.Step(in)

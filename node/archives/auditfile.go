@@ -141,12 +141,11 @@ func (a *auditFile) write(snap *state.Snapshot) error {
 	for {
 		var rows []*model.AuditRecord
 		first := a.next
-		for seq := a.next; uint64(len(rows)) < a.each; seq++ {
-			row := state.Audit.Get(snap, model.AuditKey(seq))
-			if row == nil {
-				break
+		for row := range state.Audit.From(snap, first) {
+			if row.Seq != first+uint64(len(rows)) {
+				break // see gap
 			}
-			if rows = append(rows, row); (seq-1)/a.each != seq/a.each {
+			if rows = append(rows, row); row.Seq%a.each == 0 {
 				break // the file is full
 			}
 		}

@@ -122,8 +122,9 @@ type FollowerConfig struct {
 	Log     *slog.Logger
 }
 
-// PartFrom is the number of nodes from which agents hold only a part of the state.
-const PartFrom = 200
+// PartFrom is the number of nodes from which agents hold only a part of the state. With 100 tasks on each, the whole
+// would take more than 60 MB then.
+const PartFrom = 64
 
 // OpenFollower opens an agent's copy of the state.
 func OpenFollower(c FollowerConfig) (*Follower, error) {

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"appliance/lb"
-	"appliance/raft/model"
 	"appliance/raft/sleep"
 	"appliance/raft/state"
 )
@@ -48,14 +47,10 @@ const routed = "routes"
 // release is reverted; then the older app keeps the port.
 func servicesBehind(s *state.Snapshot) map[publicPort]string {
 	out := map[publicPort]string{}
-	for _, a := range slices.SortedFunc(state.Apps.All(s), func(a, b *model.App) int { return cmp.Compare(b.CreateIndex, a.CreateIndex) }) {
-		rel := state.Releases.Get(s, model.ReleaseKey(a.ID, a.Release))
-		if rel == nil {
-			continue
-		}
-		for i, p := range rel.Spec.Ports {
+	for _, a := range slices.Backward(publishedApps(s)) {
+		for i, p := range a.release.Spec.Ports {
 			if p.Public != 0 {
-				out[publicPort{p.Public, cmp.Or(p.Protocol, "tcp")}] = serviceName(a.ID, i)
+				out[publicPort{p.Public, cmp.Or(p.Protocol, "tcp")}] = serviceName(a.app.ID, i)
 			}
 		}
 	}

@@ -98,25 +98,23 @@ func (l AuditLog) Append(tx *Tx, index uint64, r *model.AuditRecord, keep int) {
 // Get returns the record with the key, or nil.
 func (l AuditLog) Get(s *Snapshot, key string) *model.AuditRecord {
 	seq, err := strconv.ParseUint(key, 10, 64)
-	if err != nil {
-		return nil
-	}
-	a := s.audit
-	i := sort.Search(a.count(), func(i int) bool { n, _ := binary.Uvarint(a.at(i)); return n >= seq })
-	if i == a.count() {
-		return nil
-	}
-	if r := readAudit(a.at(i)); r.Seq == seq {
-		return r
+	for r := range l.From(s, seq) {
+		if err == nil && r.Seq == seq {
+			return r
+		}
+		break
 	}
 	return nil
 }
 
 // All yields every record, oldest first.
-func (l AuditLog) All(s *Snapshot) iter.Seq[*model.AuditRecord] {
+func (l AuditLog) All(s *Snapshot) iter.Seq[*model.AuditRecord] { return l.From(s, 0) }
+
+// From yields the records whose number is seq or greater, oldest first.
+func (l AuditLog) From(s *Snapshot, seq uint64) iter.Seq[*model.AuditRecord] {
 	return func(yield func(*model.AuditRecord) bool) {
 		a := s.audit
-		for i := range a.count() {
+		for i := sort.Search(a.count(), func(i int) bool { n, _ := binary.Uvarint(a.at(i)); return n >= seq }); i < a.count(); i++ {
 			if !yield(readAudit(a.at(i))) {
 				return
 			}

@@ -66,14 +66,14 @@ func (s *Snapshot) Write(w io.Writer) error {
 // writeTable writes the rows of a table as records, in the order of ids.
 func (s *Snapshot) writeTable(ctx context.Context, out *bufio.Writer, table string) error {
 	d := tableNamed(table)
+	var raw []byte
 	return d.each(s, func(row any) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		var raw []byte
 		var err error
 		if r, ok := row.(*model.AuditRecord); ok { // most of the rows
-			raw, err = r.AppendJSON(make([]byte, 0, 512))
+			raw, err = r.AppendJSON(raw[:0])
 		} else {
 			raw, err = json.Marshal(row)
 		}
