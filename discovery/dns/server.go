@@ -65,7 +65,8 @@ func (s *Server) bind(addr string) error {
 	}
 	s.addrs = append(s.addrs, tcp.Addr().String())
 	s.servers = append(s.servers,
-		&dns.Server{PacketConn: s.packetConn(udp.(*net.UDPConn)), Handler: s.handler(true), UDPSize: maxUDP},
+		&dns.Server{PacketConn: s.packetConn(udp.(*net.UDPConn)), Handler: s.handler(true), UDPSize: maxUDP,
+			ReadTimeout: time.Hour}, // it only wakes the reader, by default every 2 s
 		&dns.Server{
 			Listener: netutil.LimitListener(tcp, maxTCPConns), Handler: s.handler(false),
 			ReadTimeout: tcpReadTimeout, IdleTimeout: func() time.Duration { return tcpIdleTimeout },

@@ -25,6 +25,7 @@ import (
 
 	"appliance/raft/command"
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 	"appliance/raft/state"
 	"appliance/sched/runtime"
 )
@@ -171,7 +172,7 @@ func (a *Agent) sync(ctx context.Context) bool {
 // await returns when the state has changed or a worker has ended, and at least
 // every second, because Fresh has no signal.
 func (a *Agent) await(ctx context.Context, snap *state.Snapshot) error {
-	tick, cancel := context.WithTimeout(ctx, time.Second)
+	tick, cancel := context.WithTimeout(ctx, sleep.Next(time.Second))
 	defer cancel()
 	changed := make(chan struct{})
 	a.wg.Add(1)

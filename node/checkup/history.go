@@ -28,7 +28,7 @@ const (
 func (c *Service) Lead(ctx context.Context) {
 	open := openErrors(c.Store.Snapshot())
 	for ctx.Err() == nil {
-		sleep.For(ctx, recordEvery)
+		sleep.For(ctx, sleep.Next(recordEvery))
 		now, silent := c.errorsNow()
 		budget := maxRecords
 		for k, text := range now {

@@ -133,7 +133,7 @@ func (f *Follower) persist(ctx context.Context) {
 	var cost time.Duration
 	last, seen := time.Now(), f.conf.Replica.Applied()
 	for ctx.Err() == nil {
-		sleep.For(ctx, saveQuiet)
+		sleep.For(ctx, sleep.Next(saveQuiet))
 		at := f.conf.Replica.Applied()
 		quiet := at == seen
 		seen = at

@@ -179,3 +179,33 @@ func TestTimer(t *testing.T) {
 	case <-time.After(50 * time.Millisecond):
 	}
 }
+
+// BenchmarkWakeUp measures the least that a node at rest pays for a message: the processor time of a process that does nothing
+// but sleep for 50 ms, send a packet and receive it.
+func BenchmarkWakeUp(b *testing.B) {
+	c, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		b.Fatal(err)
+	}
+	defer c.Close()
+	p, err := rawio.NewPackets(c)
+	if err != nil {
+		b.Fatal(err)
+	}
+	used := func() time.Duration {
+		var u syscall.Rusage
+		_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // fails for no valid argument
+		return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+	}
+	self, packet, before := c.LocalAddr().(*net.UDPAddr).AddrPort(), make([]byte, 64), used()
+	for b.Loop() {
+		time.Sleep(50 * time.Millisecond)
+		if err := p.Send(packet, self); err != nil {
+			b.Fatal(err)
+		}
+		if _, _, _, err := p.Receive(packet, nil); err != nil {
+			b.Fatal(err)
+		}
+	}
+	b.ReportMetric(float64((used()-before).Microseconds())/float64(b.N), "cpu-µs/op")
+}

@@ -19,7 +19,7 @@ type Row struct {
 	Measured float64 `json:"measured"`
 	Floor    float64 `json:"floor,omitempty"` // a worse value fails the benchmark
 	Goal     float64 `json:"goal,omitempty"`
-	Unit     string  `json:"unit"`           // s, /s, MB, x (a ratio) or requests
+	Unit     string  `json:"unit"`           // s, /s, MB, %, x (a ratio) or requests
 	More     bool    `json:"more,omitempty"` // more is better; otherwise less is
 	Bounded  bool    `json:"bounded"`        // there are a floor and a goal; 0 is a valid value
 	Verdict  string  `json:"verdict"`        // goal, floor, missed; "-" without a floor
@@ -53,6 +53,7 @@ type Bench struct {
 	Sizes      []Size     `json:"sizes,omitempty"`
 	s          *Demo
 	progress   io.Writer
+	started    time.Time // when the present lab was ready
 }
 
 // ErrFloor says that a measurement is worse than its floor.
@@ -100,6 +101,7 @@ func (b *Bench) measurements() []measurement {
 	return []measurement{
 		{rowSize, "binary size", false, b.binary},
 		{rowMemory, "memory of idle nodes", false, b.memory},
+		{rowRest, "processor time of idle nodes", false, b.rest},
 		{rowRestore, "restore of a large state", false, b.restore},
 		{rowKV, "durable writes", false, b.writes},
 		{rowDNS, "DNS answers", false, b.dns},
@@ -173,6 +175,7 @@ func (b *Bench) inLab(ctx context.Context, o Options, agents int, measure func()
 	if err := s.machines(ctx); err != nil {
 		return fmt.Errorf("starting the lab: %w", err)
 	}
+	b.started = time.Now()
 	return measure()
 }
 

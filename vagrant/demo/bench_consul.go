@@ -20,6 +20,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"appliance/raft/sleep"
 	"appliance/vagrant"
 	"appliance/vagrant/lab"
 )
@@ -35,33 +36,32 @@ type servers struct {
 
 // comparison is a row that is measured with our masters and with Consul.
 type comparison struct {
-	what   string
-	unit   string
-	more   bool    // more is better
-	wanted float64 // our figure over Consul's
-	row    string  // see Rows
-	run    func(context.Context, *servers) (float64, error)
+	what        string
+	unit        string
+	more        bool    // more is better
+	floor, goal float64 // of our figure over Consul's; 0: none
+	row         string  // see Rows
+	run         func(context.Context, *servers) (float64, error)
 }
 
 const (
 	benchService   = "bench-web"
 	benchInstances = 10
 	benchWatchers  = 2000
-	restTime       = 10 * time.Second
-	settleTime     = 30 * time.Second // after which servers without requests are at rest
 )
 
 var comparisons = []comparison{
-	{"durable KV writes, 64 clients", "/s", true, 3, rowKV, kvWrites(kvClients)},
-	{"durable KV writes, one client", "/s", true, 1.5, rowKV, kvWrites(1)},
-	{"default KV reads, leader", "/s", true, 3, rowKV, reads(0, "/v1/kv/bench/0")},
-	{"default KV reads, follower", "/s", true, 5, rowKV, reads(1, "/v1/kv/bench/0")},
-	{"health of a service with 10 instances, leader", "/s", true, 5, rowWatch, reads(0, "/v1/health/service/"+benchService+"?passing=1")},
-	{"health of a service with 10 instances, follower", "/s", true, 10, rowWatch, reads(1, "/v1/health/service/"+benchService+"?passing=1")},
-	{"2,000 watchers of a service, last one woken", "s", false, 0.2, rowWatch, watchers},
-	{"DNS answers with 10 addresses", "/s", true, 6, rowDNS, dnsAnswers},
-	{"processor time at rest, leader", "%", false, 0.25, rowRest, rest(0)},
-	{"processor time at rest, follower", "%", false, 0.35, rowRest, rest(1)},
+	{"durable KV writes, 64 clients", "/s", true, 0.8, 3, rowKV, kvWrites(kvClients)},
+	{"durable KV writes, one client", "/s", true, 1.05, 1.5, rowKV, kvWrites(1)},
+	{"default KV reads, leader", "/s", true, 0.56, 3, rowKV, reads(0, "/v1/kv/bench/0")},
+	{"default KV reads, follower", "/s", true, 1.1, 5, rowKV, reads(1, "/v1/kv/bench/0")},
+	{"stale KV reads, leader", "/s", true, 0, 0, rowKV, reads(0, "/v1/kv/bench/0?stale")},
+	{"health of a service with 10 instances, leader", "/s", true, 0.39, 5, rowWatch, reads(0, "/v1/health/service/"+benchService+"?passing=1")},
+	{"health of a service with 10 instances, follower", "/s", true, 1.2, 10, rowWatch, reads(1, "/v1/health/service/"+benchService+"?passing=1")},
+	{"2,000 watchers of a service, last one woken", "s", false, 2.3, 0.2, rowWatch, watchers},
+	{"DNS answers with 10 addresses", "/s", true, 3.2, 6, rowDNS, dnsAnswers},
+	{"processor time at rest, leader", "%", false, 0, 0, rowRest, rest(0)},
+	{"processor time at rest, follower", "%", false, 0, 0, rowRest, rest(1)},
 }
 
 // consul compares three masters with three servers of Consul on the same machines, in turns: ours, theirs, theirs, ours.
@@ -88,10 +88,8 @@ func (b *Bench) consul(ctx context.Context, program string, wanted func(string) 
 		}
 		if c.row == rowRest && !settled {
 			settled = true
-			select {
-			case <-ctx.Done():
-				return ctx.Err()
-			case <-time.After(settleTime):
+			if err := sleep.For(ctx, idleTime); err != nil {
+				return err
 			}
 		}
 		var sum [2]float64
@@ -107,7 +105,7 @@ func (b *Bench) consul(ctx context.Context, program string, wanted func(string) 
 			sum[i] += v / 2
 		}
 		figures := Row{Unit: c.unit}
-		b.add(Row{What: c.what + ", over Consul", Unit: "x", Measured: sum[0] / sum[1], More: c.more, Goal: c.wanted,
+		b.add(Row{What: c.what + ", over Consul", Unit: "x", Measured: sum[0] / sum[1], More: c.more, Floor: c.floor, Goal: c.goal, Bounded: c.goal > 0,
 			Note: figures.value(sum[0]) + " and " + figures.value(sum[1])})
 	}
 	return nil
@@ -421,13 +419,8 @@ func dnsAnswers(ctx context.Context, s *servers) (float64, error) {
 // rest returns the processor time of a server without requests, in percent of a core.
 func rest(server int) func(context.Context, *servers) (float64, error) {
 	return func(ctx context.Context, s *servers) (float64, error) {
-		before, began := cpuTime(s.pids[server]), time.Now()
-		select {
-		case <-ctx.Done():
-			return 0, ctx.Err()
-		case <-time.After(restTime):
-		}
-		return 100 * (cpuTime(s.pids[server]) - before).Seconds() / time.Since(began).Seconds(), nil
+		used, err := cpuShares(ctx, s.pids[server])
+		return used[0], err
 	}
 }
 

@@ -37,9 +37,10 @@ var growthNodes = []int{10, 100, 1000, 5000}
 const (
 	growthTasks   = 100              // of each node
 	growthChanges = 0.01             // of each node in a second
-	growthFill    = 10 * time.Minute // a machine that cannot add the nodes of a size in this time is too small for it
+	growthFill    = 15 * time.Minute // a machine that cannot add the nodes of a size in this time is too small for it
 	growthSettle  = 15 * time.Second // until the nodes have returned what only the filling needed
 	growthTime    = 10 * time.Second
+	growthMemory  = 4 // MB for each node with its tasks, in all processes together
 	growthProbes  = 20
 	growthBatch   = 100 // nodes in one entry of the log
 	growthWriters = 8
@@ -102,6 +103,10 @@ func (b *Bench) growth(ctx context.Context) error {
 		return err
 	}
 	for _, nodes := range growthNodes {
+		if need := uint64(nodes) * growthMemory; need > b.Conditions.MemoryMB {
+			fmt.Fprintf(b.progress, "  this machine is too small for %d nodes: the three masters need %d MB of memory\n", nodes, need)
+			return nil
+		}
 		began := time.Now()
 		fill, stop := context.WithTimeout(ctx, growthFill)
 		err := c.grow(fill, nodes)

@@ -8,15 +8,14 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/net/ipv4"
+	"golang.org/x/sys/unix"
 )
 
 const (
@@ -146,21 +145,11 @@ func question(name string) []byte {
 	return append(q, 0, 0, 1, 0, 1, 0, 0, 41, 1232>>8, 1232&0xff, 0, 0, 0, 0, 0, 0)
 }
 
-// cpuTime is the processor time that a process has used, from /proc/PID/stat
-// in the kernel's ticks of 10 ms.
+// cpuTime is the processor time that a process has used, by its clock (clock_getcpuclockid(3)); 0 if it has ended.
 func cpuTime(pid int) time.Duration {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return 0
-	}
-	f := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
-	const utime, stime = 14 - 3, 15 - 3
-	if len(f) <= stime {
-		return 0
-	}
-	u, _ := strconv.ParseInt(f[utime], 10, 64)
-	k, _ := strconv.ParseInt(f[stime], 10, 64)
-	return time.Duration(u+k) * 10 * time.Millisecond
+	var used unix.Timespec
+	_ = unix.ClockGettime(int32(^pid<<3|2), &used)
+	return time.Duration(used.Nano())
 }
 
 // register adds a service to the catalog that does not belong to a task.

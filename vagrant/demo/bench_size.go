@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"appliance/raft/sleep"
 	"appliance/vagrant"
 )
 
@@ -25,16 +26,71 @@ func (b *Bench) binary(context.Context) error {
 	return nil
 }
 
-// idleTime is the wait before memory is measured, until the nodes have returned
-// the memory that only their start needed (raft/trim).
-const idleTime = 30 * time.Second
+const (
+	// idleTime is the wait until nodes without requests are at rest, and have returned
+	// the memory that only their start needed (raft/trim).
+	idleTime = 30 * time.Second
+	// restTime is for how long their processor time is measured.
+	restTime = 10 * time.Second
+)
+
+// rest measures the nodes' processor time before any app runs.
+func (b *Bench) rest(ctx context.Context) error {
+	if err := sleep.For(ctx, time.Until(b.started.Add(idleTime))); err != nil {
+		return err
+	}
+	st, err := b.s.status(ctx, b.s.cluster.Machines[0].Name)
+	if err != nil {
+		return err
+	}
+	var pids []int
+	for _, m := range b.s.cluster.Machines {
+		pid, err := b.s.hostPid(ctx, m.Name)
+		if err != nil {
+			return err
+		}
+		pids = append(pids, pid)
+	}
+	used, err := cpuShares(ctx, pids...)
+	if err != nil {
+		return err
+	}
+	var leader, follower, holder, agent float64 // the most of each kind
+	for i, m := range b.s.cluster.Machines {
+		kind := &agent
+		switch {
+		case m.Name == st.Leader:
+			kind = &leader
+		case m.Name == st.VIPNode:
+			kind = &holder
+		case m.Master():
+			kind = &follower
+		}
+		*kind = max(*kind, used[i])
+	}
+	b.less("processor time at rest, leader", "%", leader, 7.2, 1, "of a core")
+	b.less("processor time at rest, follower", "%", follower, 4.3, 0.7, fmt.Sprintf("%.1f %% with the virtual address", holder))
+	b.less("processor time at rest, agent", "%", agent, 1.9, 0.3, "the one that takes most")
+	return nil
+}
+
+// cpuShares returns the processor time of processes during restTime, in percent of a core.
+func cpuShares(ctx context.Context, pids ...int) ([]float64, error) {
+	used, began := make([]float64, len(pids)), time.Now()
+	for i, pid := range pids {
+		used[i] = cpuTime(pid).Seconds()
+	}
+	err := sleep.For(ctx, restTime)
+	for i, pid := range pids {
+		used[i] = 100 * (cpuTime(pid).Seconds() - used[i]) / time.Since(began).Seconds()
+	}
+	return used, err
+}
 
 // memory measures the nodes' memory before any app runs.
 func (b *Bench) memory(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(idleTime):
+	if err := sleep.For(ctx, time.Until(b.started.Add(idleTime))); err != nil {
+		return err
 	}
 	worst := map[string]memory{}
 	for _, m := range b.s.cluster.Machines {

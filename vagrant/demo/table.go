@@ -78,7 +78,7 @@ func (r Row) value(v float64) string {
 	case "MB":
 		return fmt.Sprintf("%.1f MB", v)
 	case "%":
-		return fmt.Sprintf("%.1f %%", v)
+		return fmt.Sprintf("%.2f %%", v)
 	case "x":
 		return fmt.Sprintf("%.2fx", v)
 	}
@@ -90,9 +90,11 @@ func (b *Bench) Text() string {
 	var out strings.Builder
 	c := b.Conditions
 	fmt.Fprintf(&out, "%d cores (%s), %d MB, Linux %s, disk %s, load before %s\n", c.Cores, c.CPU, c.MemoryMB, c.Kernel, c.Disk, c.Load)
-	fmt.Fprintf(&out, "all seven machines, the load generator and this program share them\n\n")
+	fmt.Fprintf(&out, "all machines, the load generator and this program share them\n\n")
 	w := tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "WHAT\tMEASURED\tFLOOR\tGOAL\tVERDICT\tREMARK")
+	if len(b.Rows) > 0 {
+		fmt.Fprintln(w, "WHAT\tMEASURED\tFLOOR\tGOAL\tVERDICT\tREMARK")
+	}
 	for _, r := range b.Rows {
 		floor, goal := "-", "-"
 		if r.Bounded {

@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"appliance/raft/sleep"
 )
 
 // MaxBytes is the default size of one log file. With stdout, stderr and a
@@ -64,15 +66,8 @@ func rotateFile(path string, max int64) error {
 
 // RunRotation rotates the directories that dirs returns until ctx ends.
 func RunRotation(ctx context.Context, log *slog.Logger, dirs func() []string) {
-	t := time.NewTicker(rotateEvery)
-	defer t.Stop()
 	failing := map[string]bool{}
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-t.C:
-		}
+	for sleep.For(ctx, sleep.Next(rotateEvery)) == nil {
 		for _, dir := range dirs() {
 			err := Rotate(dir, MaxBytes)
 			if err != nil && !failing[dir] {
