@@ -19,13 +19,13 @@ import (
 
 const (
 	peerClients = 48
-	peerRounds  = 7
-	peerTime    = time.Second // for each proxy in a round
+	peerRounds  = 21
+	peerTime    = time.Second / 3 // for each proxy in a round
 )
 
 // BenchmarkPeers compares the processor time that this proxy needs for a request with
 // that of Debian's nginx and HAProxy, which do the same in front of the same backend:
-// in turns, since the speed of a machine changes. The metrics are medians.
+// in short turns, since the speed of a machine changes. The metrics are medians, the ratios those of each round.
 func BenchmarkPeers(b *testing.B) {
 	http := func(p peer) string { return p.http }
 	https := func(p peer) string { return p.https }
@@ -63,7 +63,11 @@ func BenchmarkPeers(b *testing.B) {
 				b.ReportMetric(median(cpu[p.name]), p.name+"-us/op")
 				b.ReportMetric(median(late[p.name]), p.name+"-p99-ms")
 				if p.name != all[0].name {
-					b.ReportMetric(median(cpu[all[0].name])/median(cpu[p.name]), "x-"+p.name)
+					ratios := slices.Clone(cpu[all[0].name])
+					for round, theirs := range cpu[p.name] {
+						ratios[round] /= theirs
+					}
+					b.ReportMetric(median(ratios), "x-"+p.name)
 				}
 			}
 			b.ReportMetric(0, "ns/op")
