@@ -129,7 +129,7 @@ const PartFrom = 64
 // OpenFollower opens an agent's copy of the state.
 func OpenFollower(c FollowerConfig) (*Follower, error) {
 	client := c.Dialer.Client()
-	part := &feed.PartConfig{Store: c.Store, Node: c.Node.ID, From: PartFrom, Named: c.Named, Visitors: func() bool {
+	part := &feed.PartConfig{Store: c.Store, Node: c.Node.ID, From: PartFrom, Patient: c.Dialer.BulkClient(), Named: c.Named, Visitors: func() bool {
 		n := state.Nodes.Get(c.Store.Snapshot(), c.Node.ID)
 		return c.Node.Ingress || n != nil && n.Ingress
 	}}

@@ -148,9 +148,10 @@ func (f *Filter) wanted(s *state.Snapshot) (h *network.HostPorts, known bool) {
 	return h, true
 }
 
-// sources returns who may connect. A large cluster has thousands of addresses, so they are not listed anew for each task.
+// sources returns who may connect. A large cluster has thousands of addresses, so changes of tasks have them listed anew only
+// once in a second.
 func (f *Filter) sources(s *state.Snapshot) (out []netip.Prefix) {
-	if !s.Changed(f.fromOf, state.Nodes.Name, state.Clusters.Name) && time.Since(f.fromTime) < every {
+	if !s.Changed(f.fromOf, state.Nodes.Name, state.Clusters.Name) && time.Since(f.fromTime) < time.Second {
 		return f.from
 	}
 	add := func(addr string) {

@@ -20,10 +20,13 @@ import (
 
 // PartConfig says when and what an agent holds.
 type PartConfig struct {
-	Store    *state.Store // of the replica
-	Node     string       // id of this node
-	From     int          // nodes of a cluster from which its agents hold a part; with less than half as many they hold all again
-	Visitors func() bool  // whether this node serves visitors
+	Store *state.Store // of the replica
+	Node  string       // id of this node
+	From  int          // nodes of a cluster from which its agents hold a part; with less than half as many they hold all again
+	// Patient is the client for streams with a slower Heartbeat: wire.Dialer.BulkClient. The usual one would send pings in
+	// between, and give up as early as with quick heartbeats. nil: the usual one.
+	Patient  *http.Client
+	Visitors func() bool // whether this node serves visitors
 	// Named returns the apps whose names or addresses this node's containers use. It is called when the node still holds the
 	// whole state. nil: none.
 	Named func() []string
@@ -159,7 +162,11 @@ func (f *Follower) requestPart(ctx context.Context, addr string, every time.Dura
 	if err != nil {
 		return nil, err
 	}
-	resp, err := f.conf.Client.Do(r)
+	client := f.conf.Client
+	if every > heartbeat && f.conf.Part.Patient != nil {
+		client = f.conf.Part.Patient
+	}
+	resp, err := client.Do(r)
 	if err != nil {
 		return nil, err
 	}

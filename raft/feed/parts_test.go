@@ -135,7 +135,7 @@ func (l *large) agent(id, dir string, from int, visitors bool) *holder {
 	replica := raft.NewReplica(command.NewMachine(h.store))
 	var err error
 	h.Follower, err = NewFollower(Config{Replica: replica, Client: dialer.Client(), Masters: all(l.Cluster), Dir: dir, Log: rafttest.Logger(),
-		Part: &PartConfig{Store: h.store, Node: id, From: from, Visitors: func() bool { return visitors }}})
+		Part: &PartConfig{Store: h.store, Node: id, From: from, Patient: dialer.BulkClient(), Visitors: func() bool { return visitors }}})
 	if err != nil {
 		l.t.Fatal(err)
 	}

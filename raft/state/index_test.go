@@ -19,7 +19,7 @@ type keys map[string]string
 
 var (
 	anyKey     = rapid.StringOfN(rapid.SampledFrom([]rune("ab/\x00")), 0, 5, -1)
-	anySession = rapid.SampledFrom([]string{"", "s", "s\x00", "st"})
+	anySession = rapid.SampledFrom([]string{"", "s", "t", "st"})
 )
 
 func (want keys) check(t *rapid.T, s *Snapshot) {
@@ -36,10 +36,24 @@ func (want keys) check(t *rapid.T, s *Snapshot) {
 	}
 	prefix, session := anyKey.Draw(t, "prefix"), anySession.Draw(t, "session")
 	same("all", KVs.All(s), func(string) bool { return true })
-	same("by prefix", KVs.Prefix(s, prefix), func(k string) bool { return strings.HasPrefix(k, prefix) })
+	same("by prefix", KVs.Prefix(s, prefix), func(k string) bool { return strings.HasPrefix(k+"\x00", prefix) })
 	same("by session", KVs.By(s, "session", session), func(k string) bool { return session != "" && want[k] == session })
 	if KVs.Count(s) != len(want) {
 		t.Fatalf("%d rows, not %d", KVs.Count(s), len(want))
+	}
+}
+
+// Earlier versions ended each id and value with a zero byte. Entries of the log may have such a byte, too.
+func TestZeroBytesMatchAsInEarlierVersions(t *testing.T) {
+	tx := New().Begin()
+	defer tx.Abort()
+	for key, session := range (keys{"a": "s", "a\x00b": "s\x00t", "ab": "st"}) {
+		KVs.Put(tx, 1, &model.KV{Key: key, Session: session})
+	}
+	for _, rows := range []iter.Seq[*model.KV]{KVs.Prefix(&tx.Snapshot, "a\x00"), KVs.By(&tx.Snapshot, "session", "s")} {
+		if got := slices.Collect(rows); len(got) != 2 || got[0].Key != "a" || got[1].Key != "a\x00b" {
+			t.Errorf("%+v", got)
+		}
 	}
 }
 

@@ -27,9 +27,15 @@ func (t Table[T]) Get(s *Snapshot, id string) *T {
 func (t Table[T]) All(s *Snapshot) iter.Seq[*T] { return t.Prefix(s, "") }
 
 // Prefix yields the rows whose id begins with prefix, in the order of ids.
+//
+// Here and in By, ids and values count as if a zero byte followed them. So it was in earlier versions, and all must apply
+// the log in the same way.
 func (t Table[T]) Prefix(s *Snapshot, prefix string) iter.Seq[*T] {
 	return func(yield func(*T) bool) {
-		s.read(t.def, 0).Ascend(entry{id: prefix}, func(e entry) bool { return strings.HasPrefix(e.id, prefix) && yield(e.row.(*T)) })
+		first := strings.TrimSuffix(prefix, "\x00")
+		s.read(t.def, 0).Ascend(entry{id: first}, func(e entry) bool {
+			return (e.id == first || strings.HasPrefix(e.id, prefix)) && yield(e.row.(*T))
+		})
 	}
 }
 
@@ -40,7 +46,10 @@ func (t Table[T]) By(s *Snapshot, index, value string) iter.Seq[*T] {
 		panic("state: the table " + t.Name + " has no index " + index)
 	}
 	return func(yield func(*T) bool) {
-		s.read(t.def, 1+i).Ascend(entry{value: value}, func(e entry) bool { return e.value == value && yield(e.row.(*T)) })
+		s.read(t.def, 1+i).Ascend(entry{value: value}, func(e entry) bool {
+			rest, begins := strings.CutPrefix(e.value, value)
+			return begins && (rest == "" || rest[0] == 0) && yield(e.row.(*T))
+		})
 	}
 }
 
