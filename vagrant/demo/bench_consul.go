@@ -188,7 +188,11 @@ func (s *Demo) startConsul(ctx context.Context, program string, failed context.C
 	out := &servers{name: "Consul"}
 	for _, m := range s.cluster.Machines {
 		ip := m.Address.String()
-		args := []string{program, "agent", "-server", "-node", m.Name, "-data-dir", "/var/lib/appliance/consul", "-bind", ip, "-client", ip,
+		inside := "/tmp/" + filepath.Base(program) // a machine does not see all directories of the host
+		if err := s.lab.Put(ctx, m.Name, program, inside, "755"); err != nil {
+			return nil, err
+		}
+		args := []string{inside, "agent", "-server", "-node", m.Name, "-data-dir", "/var/lib/appliance/consul", "-bind", ip, "-client", ip,
 			"-bootstrap-expect", strconv.Itoa(len(s.cluster.Machines)), "-log-level", "warn",
 			"-http-port", httpPort, "-dns-port", dnsPort, "-server-port", "9300", "-serf-lan-port", "9301", "-serf-wan-port", "-1",
 			"-hcl", `performance { raft_multiplier = 1 }`, "-hcl", `limits { http_max_conns_per_client = 10000 }`,

@@ -45,14 +45,17 @@ func (b *Bench) swarm(ctx context.Context, ours float64) error {
 		fmt.Fprintln(b.progress, "no comparison with Docker Swarm: dockerd is not installed")
 		return nil
 	}
+	m, program := b.s.cluster.Machines[min(swarmMachine, len(b.s.cluster.Machines)-1)], "/tmp/"+appName
+	if err := b.s.lab.Put(ctx, m.Name, filepath.Join(filepath.Dir(b.s.o.Binary), appName), program, "755"); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	m := b.s.cluster.Machines[min(swarmMachine, len(b.s.cluster.Machines)-1)]
 	var log strings.Builder
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		code, err := b.s.lab.Exec(ctx, m.Name, lab.Command{Stdout: &log, Stderr: &log,
-			Args: []string{"sh", "-c", swarmSetup, "sh", filepath.Join(filepath.Dir(b.s.o.Binary), appName), m.Address.String()}})
+			Args: []string{"sh", "-c", swarmSetup, "sh", program, m.Address.String()}})
 		cancel(errors.Join(err, fmt.Errorf("the engine ended with exit code %d: %s", code, log.String())))
 	}()
 	defer func() { cancel(nil); <-ended }()

@@ -245,3 +245,21 @@ func (s *stdio) close() {
 	closeAll(s.ends)
 	s.copies.Wait()
 }
+
+// Put copies a file of the host into the machine with the given octal mode
+// ("755"). Missing directories are made.
+func (l *Lab) Put(ctx context.Context, machine, from, to, mode string) error {
+	f, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	code, err := l.Exec(ctx, machine, Command{
+		Args:  []string{"sh", "-c", `mkdir -p "$(dirname "$1")" && cat >"$1.new" && chmod "$2" "$1.new" && mv "$1.new" "$1"`, "put", to, mode},
+		Stdin: f,
+	})
+	if err == nil && code != 0 {
+		err = fmt.Errorf("%s: write %s: exit code %d", machine, to, code)
+	}
+	return err
+}

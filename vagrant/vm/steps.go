@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"time"
 
@@ -26,6 +27,9 @@ func (t *test) kernelClient(ctx context.Context, g *guest) error {
 	return t.ganesha(ctx, g)
 }
 
+// volumeRatio matches a result of BenchmarkKernelClient: what was measured, and the ratio.
+var volumeRatio = regexp.MustCompile(`(?m)^BenchmarkKernelClient/(\w+).*\s([\d.]+) volume\s*$`)
+
 // ganesha compares a volume with NFS-Ganesha. The other machine may be busy, so only the ratios count: both take turns.
 func (t *test) ganesha(ctx context.Context, g *guest) error {
 	out, err := g.run(ctx, "cd /tmp && APPLIANCE_TEST_KERNEL_CLIENT=1 /vagrant/bin/mount.test -test.run '^$' -test.bench KernelClient -test.benchtime 1x")
@@ -33,11 +37,8 @@ func (t *test) ganesha(ctx context.Context, g *guest) error {
 		return fmt.Errorf("comparison with NFS-Ganesha: %w", err)
 	}
 	var ratios []string
-	fields := strings.Fields(out)
-	for i, f := range fields {
-		if what, ok := strings.CutSuffix(f, "-volume"); ok && i > 0 {
-			ratios = append(ratios, what+" "+fields[i-1])
-		}
+	for _, m := range volumeRatio.FindAllStringSubmatch(out, -1) {
+		ratios = append(ratios, m[1]+" "+m[2])
 	}
 	if len(ratios) == 0 {
 		return fmt.Errorf("comparison with NFS-Ganesha: no result in %s", out)
