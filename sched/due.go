@@ -18,6 +18,7 @@ type seen struct {
 	heard    <-chan struct{} // of the liveness
 	all      time.Time       // when a round last looked at everything
 	restless map[string]bool // apps for which Step wants to be called again, or whose commands may have failed
+	silent   map[string]bool // nodes that did not answer
 	calm     bool            // the status of no node is to change, unless the nodes or their liveness do
 }
 
@@ -25,10 +26,23 @@ type seen struct {
 func (t *term) due(snap *state.Snapshot, now time.Time) (map[string][]*model.Task, bool) {
 	heard := t.livenessChange()
 	last := t.seen
-	t.seen = seen{view: snap, heard: heard, all: last.all, restless: last.restless, calm: last.calm}
+	t.seen.view, t.seen.heard = snap, heard
+	var nodes []string // that have fallen silent, or answer again
+	if last.view == nil || heard != last.heard || heard == nil || snap.Changed(last.view.Version(), state.Nodes.Name) {
+		t.seen.calm, t.seen.silent = false, map[string]bool{}
+		for n := range state.Nodes.All(snap) {
+			silent := t.silent(n.ID)
+			if silent {
+				t.seen.silent[n.ID] = true
+			}
+			if silent != last.silent[n.ID] {
+				nodes = append(nodes, n.ID)
+			}
+		}
+	}
 	age := now.Sub(last.all) // negative if the clock was set back
-	if last.view != nil && heard == last.heard && (heard != nil || t.Liveness == nil) && age >= 0 && age < sweepTime {
-		if apps, known := t.changed(last.view, snap); known {
+	if last.view != nil && age >= 0 && age < sweepTime {
+		if apps, known := t.changed(last.view, snap, nodes); known {
 			tasks := map[string][]*model.Task{}
 			for app := range apps {
 				tasks[app] = slices.Collect(state.Tasks.By(snap, "app", app))
@@ -40,15 +54,26 @@ func (t *term) due(snap *state.Snapshot, now time.Time) (map[string][]*model.Tas
 	return nil, false
 }
 
-// changed returns the restless apps and those with changed records; false if something has changed that concerns others.
-func (t *term) changed(before, now *state.Snapshot) (map[string]bool, bool) {
+// changed returns the restless apps and those with changed records or tasks on changed nodes; false if something has changed that concerns others.
+func (t *term) changed(before, now *state.Snapshot, nodes []string) (map[string]bool, bool) {
 	ids, known := now.Since(before.Version())
-	if !known || len(ids[state.Nodes.Name])+len(ids[state.Clusters.Name])+len(ids[state.Frameworks.Name]) > 0 {
+	if !known || len(ids[state.Clusters.Name])+len(ids[state.Frameworks.Name]) > 0 {
 		return nil, false
 	}
 	apps := maps.Clone(t.seen.restless)
 	for _, id := range ids[state.Apps.Name] {
 		apps[id] = true
+	}
+	for _, id := range append(nodes, ids[state.Nodes.Name]...) {
+		if n := state.Nodes.Get(now, id); n != nil && n.Orphans {
+			return nil, false // moveLimiter has to count all tasks
+		}
+		for task := range state.Tasks.By(now, "node", id) {
+			if task.Framework != "" {
+				return nil, false
+			}
+			apps[task.App] = true
+		}
 	}
 	for _, view := range []*state.Snapshot{before, now} { // what was removed, and what is new
 		for _, id := range ids[state.Tasks.Name] {
