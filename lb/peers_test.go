@@ -19,13 +19,13 @@ import (
 
 const (
 	peerClients = 48
-	peerRounds  = 21
-	peerTime    = time.Second / 3 // for each proxy in a round
+	peerRounds  = 7
+	peerTime    = time.Second // for each proxy in a round
 )
 
 // BenchmarkPeers compares the processor time that this proxy needs for a request with
 // that of Debian's nginx and HAProxy, which do the same in front of the same backend:
-// in short turns, since the speed of a machine changes. The metrics are medians, the ratios those of each round.
+// in turns, since the speed of a machine changes. The metrics are medians, the ratios those of each round.
 func BenchmarkPeers(b *testing.B) {
 	http := func(p peer) string { return p.http }
 	https := func(p peer) string { return p.https }
