@@ -166,7 +166,7 @@ func (c *client) pump() {
 // splice moves data in the kernel. It returns false if there is nothing to do now.
 func (c *client) splice() bool {
 	if c.pipe.Empty() {
-		n, err := c.pipe.Read(&c.b.Socket, c.body.left)
+		n, err := c.pipe.Read(&c.b.Socket, &c.Socket, c.body.left)
 		if err == epoll.ErrWait { // others can use the pipe meanwhile
 			c.w.putPipe(c.pipe)
 			c.pipe = nil

@@ -196,7 +196,7 @@ func (e *tunnelEnd) forward() (n int, err error) {
 	}
 	if e.pipe.Empty() {
 		var m int64
-		if m, err = e.pipe.Read(&e.Socket, turnSize); err != nil {
+		if m, err = e.pipe.Read(&e.Socket, &e.to.Socket, turnSize); err != nil {
 			w.putPipe(e.pipe)
 			e.pipe = nil
 			return 0, err

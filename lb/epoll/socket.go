@@ -26,6 +26,7 @@ type Socket struct {
 	readable bool
 	half     bool // the peer sends no more
 	dead     bool // and takes no more
+	fast     bool // it has taken much from a Pipe at once, and not made it wait since
 	err      error
 	queued   bool   // by Again
 	out      []byte // not written yet
