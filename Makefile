@@ -117,8 +117,12 @@ bench: build ## print the table of targets, measured in a lab (root), then simul
 bench-start: ## compare the start of a container, and connections to apps by name, with those of Docker (root)
 	$(ROOT) env "PATH=$$PATH" go test ./sched/runtime/backend -run '^$$' -bench . -benchtime 30x
 
-bench-proxy: ## compare the processor time of the proxy for a request with that of nginx and HAProxy
+# The timers of BBR cost more than a proxy does, so large answers are also measured with the default of Linux, CUBIC.
+bench-proxy: ## compare the processor time of the proxy for a request with that of nginx and HAProxy (root)
+	@echo "congestion control: $$(cat /proc/sys/net/ipv4/tcp_congestion_control)"
 	go test ./lb -run '^$$' -bench Peers -benchtime 1x
+	@grep -qx cubic /proc/sys/net/ipv4/tcp_congestion_control || { echo "congestion control: cubic" && $(ROOT) env "PATH=$$PATH" unshare --net sh -c \
+	'ip link set lo up && ip route replace local 127.0.0.1 dev lo table local congctl cubic && go test ./lb -run "^$$" -bench "Peers/^(http|tcp)$$/1MiB" -benchtime 1x'; }
 
 bench-volumes: test-deps ## compare volumes with a directory, and those with copies with one that has none (root)
 	$(call install,$(BENCH_DEPS))
