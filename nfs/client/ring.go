@@ -18,6 +18,8 @@ func (r *ring) add(data []byte) (kept []byte, end uint64, err error) {
 		if r.buf, err = unix.Mmap(-1, 0, ringSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE); err != nil {
 			return nil, 0, err
 		}
+		// Huge pages take less time to get. Volumes that are written little need only the beginning.
+		_ = unix.Madvise(r.buf[ringSize/16:], unix.MADV_HUGEPAGE)
 	}
 	size, n := uint64(len(r.buf)), uint64(len(data))
 	at := r.head

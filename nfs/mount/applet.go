@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"appliance/nfs/client"
+	"appliance/nfs/proto"
 	"appliance/nfs/rpc"
 	"appliance/raft/trim"
 
@@ -23,14 +24,12 @@ import (
 )
 
 const (
-	appletEnv  = "APPLIANCE_APPLET"
-	appletName = "fuse-mount"
-	specEnv    = "APPLIANCE_MOUNT_SPEC"
-	readyFD    = 3
-	// maxIO is the largest FUSE request: larger ones are not faster, and each one in flight needs this
-	// much memory.
-	maxIO       = 256 << 10
-	maxInflight = 4 << 20
+	appletEnv   = "APPLIANCE_APPLET"
+	appletName  = "fuse-mount"
+	specEnv     = "APPLIANCE_MOUNT_SPEC"
+	readyFD     = 3
+	maxIO       = proto.MaxIO // of a FUSE request
+	maxInflight = 16          // large requests, each of which needs that much memory
 )
 
 // Applet runs a mount process if this process was started for that, and does not return then. main
@@ -177,6 +176,9 @@ func (s Spec) dial(ctx context.Context) (net.Conn, error) {
 	c, err := (&net.Dialer{}).DialContext(ctx, network, s.Endpoint)
 	if err != nil {
 		return nil, err
+	}
+	if u, ok := c.(*net.UnixConn); ok {
+		_ = u.SetWriteBuffer(rpc.MaxRecord) // otherwise both ends wake each other five times for a large request
 	}
 	if d, ok := ctx.Deadline(); ok {
 		c.SetDeadline(d)

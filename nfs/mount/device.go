@@ -21,8 +21,8 @@ import (
 type device struct {
 	conn    rawio.File
 	handler *fuse.ProtocolServer
-	buffers chan []byte  // for requests; nil ones have no memory yet
-	idle    atomic.Int32 // goroutines that wait for requests
+	large   chan struct{} // one for each large buffer that has a request or waits for one
+	idle    atomic.Int32  // goroutines that wait for requests
 	running sync.WaitGroup
 
 	start    time.Time
@@ -68,13 +68,10 @@ func mountFUSE(fs *fileSystem, target string, o *fuse.MountOptions) (*device, er
 		unix.Close(fd)
 		return nil, err
 	}
-	d := &device{handler: fuse.NewProtocolServer(fs, o), buffers: make(chan []byte, maxInflight/maxIO), ended: make(chan struct{}), start: time.Now()}
+	d := &device{handler: fuse.NewProtocolServer(fs, o), large: make(chan struct{}, maxInflight), ended: make(chan struct{}), start: time.Now()}
 	f := os.NewFile(uintptr(fd), "/dev/fuse") // after the mount: before, the kernel does not tell a poller of requests
 	if d.conn.RawConn, err = f.SyscallConn(); err != nil {
 		return nil, err
-	}
-	for range cap(d.buffers) {
-		d.buffers <- nil
 	}
 	fs.kernel = d
 	d.idle.Add(1)
@@ -85,21 +82,19 @@ func mountFUSE(fs *fileSystem, target string, o *fuse.MountOptions) (*device, er
 // serve answers requests. There is always another goroutine that waits for one.
 func (d *device) serve() {
 	for {
-		b := <-d.buffers
-		if b == nil {
-			b = make([]byte, maxIO+headers)
-		}
-		n, err := d.read(b)
+		d.large <- struct{}{}
+		b := largeBuffers.Get().(*[]byte)
+		n, err := d.read(*b)
 		if err != nil {
-			d.buffers <- b
+			d.release(b)
 			d.once.Do(func() { close(d.ended) })
 			return
 		}
-		request, small := b[:n], (*[]byte)(nil)
+		request, small := (*b)[:n], (*[]byte)(nil)
 		if n <= smallRequest {
 			small = smallBuffers.Get().(*[]byte)
 			request = (*small)[:copy(*small, request)]
-			d.buffers <- b
+			d.release(b)
 		}
 		if d.idle.Add(-1) == 0 {
 			d.idle.Add(1)
@@ -110,13 +105,18 @@ func (d *device) serve() {
 		if small != nil {
 			smallBuffers.Put(small)
 		} else {
-			d.buffers <- b
+			d.release(b)
 		}
 		if d.idle.Add(1) > maxIdle {
 			d.idle.Add(-1)
 			return
 		}
 	}
+}
+
+func (d *device) release(b *[]byte) {
+	largeBuffers.Put(b)
+	<-d.large
 }
 
 // read returns an error when the file system has been unmounted. If the last request came soon after an answer, it looks for
