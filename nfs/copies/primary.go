@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"appliance/nfs/buffer"
 	"appliance/nfs/store"
 	"appliance/raft/sleep"
 )
@@ -65,7 +66,7 @@ type Primary struct {
 	follows map[string]context.CancelFunc // copies that are wanted
 	lost    map[string]bool               // copies whose connection has ended
 	heard   map[string]time.Time          // when the last message was sent that a copy has answered
-	last    batch                         // the newest one; all before are in the log's files
+	last    *batch                        // the newest one; all before are in the log's files
 
 	after time.Time // the previous primary may answer until then
 }
@@ -73,12 +74,28 @@ type Primary struct {
 type batch struct {
 	first, last uint64
 	frames      []byte
+	users       int // the primary while it is the newest one, and the links that have not sent it; guarded by Primary.mu
+}
+
+func newBatch(b store.Batch) *batch {
+	frames := buffer.Get(b.Bytes)[:0]
+	for _, part := range b.Frames {
+		frames = append(frames, part...)
+	}
+	return &batch{first: b.First, last: b.Last, frames: frames, users: 1}
+}
+
+// release frees the frames after their last use. Links that end leave that to the garbage collector.
+func (b *batch) release() {
+	if b.users--; b.users == 0 {
+		buffer.Free(b.frames)
+	}
 }
 
 // link is the connection to a copy that gets all new records.
 type link struct {
 	conn   net.Conn
-	queue  []batch
+	queue  []*batch
 	queued int         // bytes
 	acked  uint64      // LSN
 	sent   []time.Time // of messages without answer
@@ -104,7 +121,7 @@ func Lead(c Config, v *store.Volume, file []byte, epoch uint64, inSync []string,
 		p.counted[node] = true
 	}
 	end := v.Position().LSN
-	p.last = batch{first: end + 1, last: end}
+	p.last = &batch{first: end + 1, last: end, users: 1}
 	again, err := v.Lead(p, epoch)
 	if again {
 		p.after = time.Time{}
@@ -148,9 +165,11 @@ func (p *Primary) Want(nodes []string) {
 
 // Ship implements store.Shipper.
 func (p *Primary) Ship(b store.Batch) error {
+	next := newBatch(b)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.last = batch{b.First, b.Last, bytes.Join(b.Frames, nil)}
+	p.last.release()
+	p.last = next
 	for _, l := range p.links {
 		l.push(p.last)
 	}
@@ -246,10 +265,11 @@ func (p *Primary) drop(done func(node string) bool) error {
 }
 
 // push is called with mu held.
-func (l *link) push(b batch) {
+func (l *link) push(b *batch) {
 	if len(b.frames) == 0 || l.gone {
 		return
 	}
+	b.users++
 	if l.queue = append(l.queue, b); l.queued > 2*maxQueued { // it does not count, or is late
 		l.end()
 	}
@@ -390,7 +410,7 @@ func (p *Primary) sendNew(ctx context.Context, node string, l *link) error {
 		l.queue, l.ask = nil, false
 		p.mu.Unlock()
 		if ask && len(queue) == 0 {
-			queue = []batch{{}}
+			queue = []*batch{{users: 1}}
 		}
 		if len(queue) == 0 {
 			if err := p.count(ctx, node); err != nil {
@@ -403,6 +423,7 @@ func (p *Primary) sendNew(ctx context.Context, node string, l *link) error {
 			}
 			p.mu.Lock()
 			l.queued -= len(b.frames)
+			b.release()
 			p.change.Broadcast()
 			p.mu.Unlock()
 		}

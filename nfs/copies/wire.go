@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"appliance/nfs/buffer"
 	"appliance/nfs/store"
 	"appliance/raft/durable"
 )
@@ -38,8 +39,9 @@ const (
 	endMessage     = 'e'
 	recordsMessage = 'r'
 
-	maxName    = 100
-	maxRecords = 256 << 20 // bytes in a message: what all clients can write at once
+	maxName     = 100
+	maxRecords  = 256 << 20 // bytes in a message: what all clients can write at once
+	applyBeside = 256 << 10 // bytes of records from which on it is worth waking another thread
 )
 
 // volumeFile names the file beside the store, which has the identity of all file handles.
@@ -80,7 +82,8 @@ type Copy struct {
 	live atomic.Pointer[store.Volume] // v, for others
 	file []byte                       // volume.json
 
-	heard time.Time // when a primary may have got the last answer
+	heard    time.Time  // when a primary may have got the last answer
+	applying chan error // gets the result for the last records; nil outside of Receive
 }
 
 // New returns the copy in a directory, which may be missing. Nobody else may use the directory before
@@ -162,7 +165,7 @@ func (y *Copy) Receive(c io.ReadWriter) error {
 		return err
 	}
 	data := &assembly{old: filepath.Join(y.dir, "store"), made: filepath.Join(made, "store")}
-	defer func() { _ = data.finish() }() // after an error, which is returned
+	defer func() { _, _ = data.finish(), y.applied() }() // after an error, which is returned
 	for {
 		kind, err := r.ReadByte()
 		if err == nil && kind != chunksMessage {
@@ -176,6 +179,7 @@ func (y *Copy) Receive(c io.ReadWriter) error {
 		case kind == chunksMessage:
 			err = data.receive(r, c)
 		case kind == endMessage:
+			_ = y.applied() // to the old one
 			if err = y.replace(made); err == nil {
 				err = y.answer(c, y.v.Position().LSN)
 			}
@@ -272,13 +276,32 @@ func (y *Copy) receiveRecords(r io.Reader, w io.Writer) error {
 	if err != nil || n > maxRecords {
 		return errors.Join(err, fmt.Errorf("records of %d bytes", n))
 	}
-	frames := make([]byte, n) // not used again: the log keeps the data until it is written
+	frames := buffer.Get(int(n))
 	if _, err := io.ReadFull(r, frames); err != nil {
 		return err
 	}
-	last, err := y.v.Receive(frames)
+	last, apply, err := y.v.Receive(frames)
 	if err != nil {
 		return err
 	}
-	return y.answer(w, last)
+	err = errors.Join(y.answer(w, last), y.applied())
+	if n < applyBeside {
+		return errors.Join(err, apply())
+	}
+	done := make(chan error, 1)
+	y.applying = done
+	go func() { // while the next ones arrive, and wait for the disk
+		err := apply()
+		buffer.Free(frames)
+		done <- err
+	}()
+	return err
+}
+
+// applied returns when the volume has applied all records that it has received.
+func (y *Copy) applied() (err error) {
+	if y.applying != nil {
+		err, y.applying = <-y.applying, nil
+	}
+	return err
 }

@@ -7,8 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"sync"
 
+	"appliance/nfs/buffer"
 	"appliance/nfs/xdr"
 )
 
@@ -51,29 +51,7 @@ var ErrRecordTooBig = fmt.Errorf("rpc: record longer than %d bytes", MaxRecord)
 // maxFragments protects against endless empty fragments.
 const maxFragments = 1024
 
-// largeBuffer is the size from which on buffers are used again. New memory costs more time than the copy.
-const largeBuffer = 256 << 10
-
-var buffers sync.Pool // of *[]byte
-
-func buffer(n int) []byte {
-	if n < largeBuffer {
-		return make([]byte, n)
-	}
-	if b, _ := buffers.Get().(*[]byte); b != nil && cap(*b) >= n {
-		return (*b)[:n]
-	}
-	return make([]byte, n, (n+largeBuffer-1)/largeBuffer*largeBuffer)
-}
-
-// Free gives the memory of a record to a later ReadRecord. Nobody may use it any more.
-func Free(rec []byte) {
-	if cap(rec) >= largeBuffer {
-		buffers.Put(&rec)
-	}
-}
-
-// ReadRecord reads one record of at most MaxRecord bytes. The caller may Free it.
+// ReadRecord reads one record of at most MaxRecord bytes. The caller may give it to buffer.Free.
 func ReadRecord(r io.Reader) ([]byte, error) {
 	var rec []byte
 	for i := 0; i < maxFragments; i++ {
@@ -88,7 +66,7 @@ func ReadRecord(r io.Reader) ([]byte, error) {
 		}
 		old := len(rec)
 		if old == 0 {
-			rec = buffer(n)
+			rec = buffer.Get(n)
 		} else {
 			rec = append(rec, make([]byte, n)...)
 		}

@@ -86,7 +86,7 @@ func (c *conn) handle(ctx context.Context, rec []byte) error {
 	switch {
 	case call.Prog == rpc.DelegationProgram && call.Vers == rpc.DelegationVersion:
 		rpc.EncodeReply(e, call.XID, rpc.Success)
-		if err := c.delegationCall(call.Proc, d, e, func() { rpc.Free(rec) }); err != nil {
+		if err := c.delegationCall(call.Proc, d, e, rec); err != nil {
 			return err
 		}
 	case call.Prog != rpc.Program:
@@ -109,7 +109,9 @@ func (c *conn) handle(ctx context.Context, rec []byte) error {
 			return err
 		}
 	}
-	return c.send(e.B)
+	err = c.send(e.B)
+	c.x.vol.FlushEarly()
+	return err
 }
 
 func (c *conn) send(b []byte) error {

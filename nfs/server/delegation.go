@@ -2,10 +2,12 @@ package server
 
 import (
 	"errors"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
 
+	"appliance/nfs/buffer"
 	"appliance/nfs/proto"
 	"appliance/nfs/store"
 	"appliance/nfs/xdr"
@@ -16,6 +18,7 @@ const (
 	returnTime = 60 * time.Second       // after which a client loses a volume that it does not return
 	recallPoll = 10 * time.Second       // for which a client waits for a recall with one request
 	orderWait  = 100 * time.Millisecond // for changes that come before those of a request
+	maxHeld    = 64                     // requests whose memory is used again
 	maxFailed  = 1024                   // inodes in a reply
 )
 
@@ -35,6 +38,15 @@ type delegation struct {
 	over  bool
 
 	failed []failure // the last ones
+
+	heldMu sync.Mutex
+	held   []request // whose data the volume still needs
+}
+
+// request is the memory of changes up to an LSN.
+type request struct {
+	lsn    uint64
+	record []byte
 }
 
 // failure is a change that could not be made, because a block that it keeps in part is damaged, or the disk is full.
@@ -100,9 +112,9 @@ func (x *export) endDelegation(d *delegation, lost bool) {
 	close(d.ended)
 }
 
-// delegationCall executes a call of rpc.DelegationProgram. It calls free if nothing refers to the arguments any more.
+// delegationCall executes a call of rpc.DelegationProgram. It may free rec, which contains the arguments.
 // An error closes the connection.
-func (c *conn) delegationCall(proc uint32, args *xdr.Decoder, e *xdr.Encoder, free func()) error {
+func (c *conn) delegationCall(proc uint32, args *xdr.Decoder, e *xdr.Encoder, rec []byte) error {
 	var id proto.SessionID
 	copy(id[:], args.Fixed(len(id)))
 	at := e.Len()
@@ -127,10 +139,11 @@ func (c *conn) delegationCall(proc uint32, args *xdr.Decoder, e *xdr.Encoder, fr
 	case proto.ProcTable:
 		d.readTable(args.U64(), e)
 	case proto.ProcChange:
-		st, err = c.change(d, args, e, free)
+		st, err = c.change(d, args, e, rec)
 	case proto.ProcRead:
 		st, err = c.readDelegated(d, args, e)
 	case proto.ProcRecalled:
+		d.release(x.vol.Written()) // there may be no more changes
 		c.awaitRecall(d, e)
 	case proto.ProcReturn:
 		lost := args.Len() > 0 && args.Bool()
@@ -253,7 +266,7 @@ func (c *conn) after(d *delegation, no uint32) proto.Status {
 	}
 }
 
-func (c *conn) change(d *delegation, args *xdr.Decoder, e *xdr.Encoder, free func()) (proto.Status, error) {
+func (c *conn) change(d *delegation, args *xdr.Decoder, e *xdr.Encoder, rec []byte) (proto.Status, error) {
 	first, sync := args.U32(), args.Bool()
 	n := args.Count(proto.MaxChanges, 4)
 	if st := c.after(d, first); st != proto.OK {
@@ -290,10 +303,22 @@ func (c *conn) change(d *delegation, args *xdr.Decoder, e *xdr.Encoder, free fun
 	for _, ino := range failed {
 		e.U64(uint64(ino))
 	}
-	if c.x.vol.Written(end) {
-		free()
-	}
+	d.release(c.x.vol.Written(), request{end, rec})
 	return proto.OK, nil
+}
+
+// release frees the memory of the requests whose changes are written, which is often later than their reply. New
+// memory for each request would take longer than to copy the data.
+func (d *delegation) release(written uint64, more ...request) {
+	d.heldMu.Lock()
+	defer d.heldMu.Unlock()
+	d.held = slices.DeleteFunc(append(d.held, more...), func(r request) bool {
+		if r.lsn <= written {
+			buffer.Free(r.record)
+		}
+		return r.lsn <= written
+	})
+	d.held = slices.Delete(d.held, 0, max(0, len(d.held)-maxHeld)) // the garbage collector gets them
 }
 
 // execute executes those of n changes that are new. Called with d.mu held.

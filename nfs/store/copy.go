@@ -2,7 +2,6 @@ package store
 
 import (
 	"bufio"
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -202,42 +201,41 @@ func (v *Volume) Lead(ship Shipper, epoch uint64) (again bool, err error) {
 const epochName = "epoch"
 
 // Receive stores records of the primary, which follow the last one, in a copy that nobody uses. It
-// returns the last LSN when they are durable. Records that the copy has already are left out. After
-// an error the copy must be closed.
-func (v *Volume) Receive(frames []byte) (last uint64, err error) {
+// returns the last LSN when they are durable. Records that the copy has already are left out.
+//
+// Only after apply they are in the table and the data files, and frames may be modified. The caller must call it
+// once, and after that of the previous call has returned. Meanwhile it may call Receive again. After an error of
+// either the volume is stopped or unchanged.
+func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err error) {
 	var records []*Record
-	for r := bytes.NewReader(frames); r.Len() > 0; {
-		body, err := readFrame(r)
+	var raw [][]byte // their frames
+	for len(frames) > 0 {
+		frame, err := firstFrame(frames)
 		if err != nil {
-			return 0, fmt.Errorf("the primary has sent a damaged record: %w", err)
+			return 0, nil, fmt.Errorf("the primary has sent a damaged record: %w", err)
 		}
-		record, err := decodeRecord(body)
+		record, err := decodeRecord(frame[frameHead:])
 		if err != nil {
-			return 0, err
+			return 0, nil, err
 		}
-		records = append(records, record)
+		records, raw, frames = append(records, record), append(raw, frame), frames[len(frame):]
 	}
-	v.adopting.Lock()
-	defer v.adopting.Unlock()
-	last = v.t.lsn // only this method changes the table
-	for len(records) > 0 && records[0].LSN <= last {
-		records = records[1:]
+	v.adopting.RLock()
+	if records, last, err = v.wal.adopt(records, raw); err == nil {
+		err = v.wal.wait(last)
 	}
-	for _, r := range records {
-		if err := v.wal.adopt(r); err != nil {
-			return 0, err
+	if err != nil {
+		v.adopting.RUnlock()
+		return 0, nil, err
+	}
+	return last, func() error {
+		defer v.adopting.RUnlock()
+		err := v.Err() // then earlier records may be missing
+		for i := 0; err == nil && i < len(records); i++ {
+			err = v.stopAfter(v.take(records[i]))
 		}
-		last = r.LSN
-	}
-	if err := v.wal.wait(last); err != nil {
-		return 0, err
-	}
-	for _, r := range records {
-		if err := v.take(r); err != nil {
-			return 0, v.fail(err)
-		}
-	}
-	return last, nil
+		return err
+	}, nil
 }
 
 // take applies a durable record to the data files and the table.

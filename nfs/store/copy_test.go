@@ -1,6 +1,7 @@
 package store
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -26,13 +27,38 @@ func (p *pair) Ship(t *rapid.T) {
 		p.connect(t)
 	}
 	from, to := p.copied.Position().LSN, p.v.Position().LSN
-	err := p.v.ReadLog(from, to, func(frames []byte, last uint64) error {
-		got, err := p.copied.Receive(frames)
-		if err == nil && got != last {
-			err = fmt.Errorf("it has %d, not %d", got, last)
+	var pending []func() error
+	has := from
+	receive := func(frames []byte, last uint64) error {
+		got, apply, err := p.copied.Receive(frames)
+		if err != nil {
+			return err
 		}
-		return err
-	})
+		if pending, has = append(pending, apply), max(has, last); got != has {
+			return fmt.Errorf("it has %d, not %d", got, has)
+		}
+		return nil
+	}
+	middle := rapid.Uint64Range(from, to).Draw(t, "middle")
+	err := errors.Join(p.v.ReadLog(from, middle, receive), p.v.ReadLog(rapid.Uint64Range(from, middle).Draw(t, "again"), to, receive))
+	early := rapid.Bool().Draw(t, "crash before all is applied")
+	applied := len(pending)
+	if early {
+		applied = rapid.IntRange(0, applied).Draw(t, "applied")
+	}
+	for _, apply := range pending[:applied] {
+		err = errors.Join(err, apply())
+	}
+	if early {
+		p.copied.wal.fail(errors.New("crashed"))
+		for _, apply := range pending[applied:] {
+			if apply() == nil {
+				t.Fatal("a volume that has stopped applies records")
+			}
+		}
+		crash(p.copied)
+		p.copied = p.begin(t, p.copyDir, 0)
+	}
 	if err != nil || p.copied.Position() != p.v.Position() {
 		t.Fatalf("%+v, want %+v, %v", p.copied.Position(), p.v.Position(), err)
 	}

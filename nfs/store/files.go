@@ -45,6 +45,7 @@ type file struct {
 	// The rest is guarded by files.mu.
 	users   int
 	dirty   bool
+	oldest  uint64   // LSN of the first in later
 	stale   blocks   // changed since the last checkpoint
 	closing blocks   // blocks whose checksums the running checkpoint computes
 	damaged []uint64 // blocks, sorted; see damage.go

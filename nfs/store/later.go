@@ -28,7 +28,7 @@ func (fs *files) postpone(ino Ino, f *file, rs []*Record, old []uint64) bool {
 		if len(r.Data) > 0 {
 			f.later = append(f.later, laterWrite{r, old[i]})
 			fs.later += len(r.Data)
-			fs.behind[ino] = f
+			fs.behind[ino], f.oldest = f, f.later[0].r.LSN
 		}
 	}
 	return fs.later < maxLater
@@ -60,6 +60,8 @@ func (fs *files) settle(ino Ino, f *file, all bool) error {
 	if len(f.later) == 0 {
 		f.later = nil
 		delete(fs.behind, ino)
+	} else {
+		f.oldest = f.later[0].r.LSN
 	}
 	return nil
 }
@@ -103,14 +105,18 @@ func (fs *files) lockToRead(ino Ino, f *file) (unlock func(), err error) {
 	return f.mu.Unlock, fs.settle(ino, f, true)
 }
 
-// Written reports whether no data of changes up to an LSN is in memory. Then it may be modified.
-func (v *Volume) Written(lsn uint64) bool {
-	v.files.mu.Lock()
-	later := v.files.later
-	v.files.mu.Unlock()
+// Written returns the LSN up to which the volume does not need the data of changes any more, if the calls that made
+// them have returned. Then it may be modified.
+func (v *Volume) Written() uint64 {
 	v.wal.mu.Lock()
-	defer v.wal.mu.Unlock()
-	return later == 0 && v.wal.written >= lsn
+	lsn := v.wal.written
+	v.wal.mu.Unlock()
+	v.files.mu.Lock()
+	defer v.files.mu.Unlock()
+	for _, f := range v.files.behind {
+		lsn = min(lsn, f.oldest-1)
+	}
+	return lsn
 }
 
 // stopAfter stops the volume after an error that has not stopped it already.

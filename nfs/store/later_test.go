@@ -41,7 +41,12 @@ func TestPostponedDataAgainstModel(t *testing.T) {
 		ino, model, postponed := create(t, v, "f"), make([]byte, size), 0
 		put(t, v, ino, 0, model)
 		delegate(t, v)
+		var lent []*Record // whose memory gets other data as soon as the volume allows it
 		for range 300 {
+			written := v.Written()
+			for ; len(lent) > 0 && lent[0].LSN <= written; lent = lent[1:] {
+				clear(lent[0].Data)
+			}
 			off := r.IntN(size)
 			switch r.IntN(12) {
 			case 0:
@@ -77,6 +82,9 @@ func TestPostponedDataAgainstModel(t *testing.T) {
 					rs = append(rs, &Record{Op: OpWrite, Ino: ino, Off: uint64(off), Data: p})
 				}
 				execute(t, v, rs...)
+				if lent = append(lent, rs...); r.IntN(3) == 0 {
+					wait(t, v, rs[0].LSN)
+				}
 				v.files.mu.Lock()
 				postponed += len(v.files.behind)
 				v.files.mu.Unlock()

@@ -12,6 +12,7 @@ import (
 	"time"
 	"unsafe"
 
+	"appliance/nfs/buffer"
 	"appliance/nfs/xdr"
 	"appliance/raft/durable"
 
@@ -42,7 +43,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 const (
 	frameHead = 8         // length and CRC of the body
 	flushSize = 16 << 20  // size of the queue from which unstable writes are flushed, which limits memory
-	early     = 256 << 10 // the same without copies, which sync each batch: the disk begins before somebody waits for it
+	early     = 256 << 10 // from which an idle disk begins, before somebody waits for it
+	earlyShip = 2 << 20   // instead of early if there are copies, which sync each batch
 )
 
 // syncFile is a log segment; tests inject failures.
@@ -102,18 +104,37 @@ func (w *wal) append(r *Record) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	r.LSN, r.Epoch = w.next, w.epoch
-	return w.queue(r)
+	e := xdr.Encoder{B: make([]byte, frameHead, frameHead+256)}
+	r.encodeHead(&e)
+	body := e.B[frameHead:]
+	binary.BigEndian.PutUint32(e.B, uint32(len(body)+len(r.Data)))
+	crc := crc32.Update(crc32.Checksum(body, castagnoli), castagnoli, r.Data)
+	binary.BigEndian.PutUint32(e.B[4:], crc)
+	return w.queue(e.B, r.Data)
 }
 
-// adopt queues a record of another copy, which must be the next one.
-func (w *wal) adopt(r *Record) error {
+// adopt queues records of another copy, with the frames that they have there: none, or all that the log does not
+// have yet. It returns those, and the last LSN of the log.
+func (w *wal) adopt(rs []*Record, frames [][]byte) (added []*Record, last uint64, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if r.LSN != w.next || r.Epoch < w.epoch {
-		return fmt.Errorf("record %d of epoch %d cannot follow %d of epoch %d", r.LSN, r.Epoch, w.next-1, w.epoch)
+	for len(rs) > 0 && rs[0].LSN < w.next {
+		rs, frames = rs[1:], frames[1:]
 	}
-	w.epoch = r.Epoch
-	return w.queue(r)
+	next, epoch := w.next, w.epoch
+	for _, r := range rs {
+		if r.LSN != next || r.Epoch < epoch {
+			return nil, 0, fmt.Errorf("record %d of epoch %d cannot follow %d of epoch %d", r.LSN, r.Epoch, next-1, epoch)
+		}
+		next, epoch = next+1, r.Epoch
+	}
+	w.epoch = epoch
+	for _, frame := range frames {
+		if err := w.queue(frame, nil); err != nil {
+			return nil, 0, err
+		}
+	}
+	return rs, next - 1, nil
 }
 
 // take ships all later records, and stamps them with epoch.
@@ -123,22 +144,16 @@ func (w *wal) take(ship Shipper, epoch uint64) {
 	w.ship, w.epoch = ship, epoch
 }
 
-// queue is called with mu held.
-func (w *wal) queue(r *Record) error {
+// queue adds a frame in two parts. Called with mu held.
+func (w *wal) queue(head, rest []byte) error {
 	if w.err != nil {
 		return w.err
 	}
-	e := xdr.Encoder{B: make([]byte, frameHead, frameHead+256)}
-	r.encodeHead(&e)
-	body := e.B[frameHead:]
-	binary.BigEndian.PutUint32(e.B, uint32(len(body)+len(r.Data)))
-	crc := crc32.Update(crc32.Checksum(body, castagnoli), castagnoli, r.Data)
-	binary.BigEndian.PutUint32(e.B[4:], crc)
-	w.buf = append(w.buf, e.B)
-	if len(r.Data) > 0 {
-		w.buf = append(w.buf, r.Data)
+	w.buf = append(w.buf, head)
+	if len(rest) > 0 {
+		w.buf = append(w.buf, rest)
 	}
-	w.bufLen += len(e.B) + len(r.Data)
+	w.bufLen += len(head) + len(rest)
 	w.next++
 	return nil
 }
@@ -157,10 +172,19 @@ func (w *wal) wait(lsn uint64) error {
 func (w *wal) flushLarge() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for w.err == nil && (w.bufLen > flushSize || w.bufLen > early && w.ship == nil && !w.busy) {
+	for w.err == nil && w.bufLen > flushSize {
 		w.lead(false)
 	}
 	return w.err
+}
+
+// flushEarly does the same with a smaller one, unless somebody else writes.
+func (w *wal) flushEarly() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for w.err == nil && !w.busy && (w.bufLen > earlyShip || w.bufLen > early && w.ship == nil) {
+		w.lead(false)
+	}
 }
 
 // lead commits the queue, or waits for the current leader. Called with mu held, which it releases
@@ -291,22 +315,19 @@ type osFile struct {
 	at   int64 // end of the records
 	size int64 // of the file
 
-	// Small batches are written past the page cache, which takes less time until they are on disk. That is possible only for
-	// whole blocks, so the last one is written again with the next records.
+	// The log is written past the page cache: that takes less time until it is on disk, and no memory for what is hardly ever
+	// read. It is possible only for whole blocks, so the last one is written again with the next records.
 	direct *os.File // nil: the file system cannot do it
-	block  []byte   // aligned; begins with the records of the last block
-	last   int64    // at when block was written; something else is there if at has changed
+	tail   []byte   // the records of the last block
 }
 
 const (
 	diskBlock   = 4 << 10
-	directWrite = 64 << 10 // longer batches are written by the kernel while later ones arrive
+	smallWrite  = 64 << 10
+	directWrite = 4 << 20 // at once
 )
 
-func alignedBuffer(n int) []byte {
-	b := make([]byte, n+diskBlock)
-	return b[-uintptr(unsafe.Pointer(&b[0]))%diskBlock:][:n]
-}
+var smallBlocks = sync.Pool{New: func() any { return new(make([]byte, smallWrite+2*diskBlock)) }}
 
 // spareName is a segment that was not needed any more. The next one gets its disk space: to free and allocate as much
 // takes longer than to write it. Its records are older than those of the snapshot, so replay leaves out what is not
@@ -331,14 +352,15 @@ func openSegment(path string) (syncFile, error) {
 	return o, nil
 }
 
-// Writev combines small slices into one write and writes large ones without copying.
 func (o *osFile) Writev(bufs [][]byte) error {
-	const large = 64 << 10
 	n := 0
 	for _, b := range bufs {
 		n += len(b)
 	}
-	if end := o.at + int64(n) + diskBlock; end > o.size && n < large {
+	if n == 0 {
+		return nil
+	}
+	if end := o.at + int64(n) + diskBlock; end > o.size && n < smallWrite {
 		if zeroed, err := o.f.WriteAt(zeros[:], o.size); err == nil { // else the disk is full: there may be room for the records
 			o.size += int64(zeroed)
 			if err := o.Sync(); err != nil {
@@ -346,67 +368,53 @@ func (o *osFile) Writev(bufs [][]byte) error {
 			}
 		}
 	}
-	if n < directWrite && o.direct != nil && o.at+int64(n)+diskBlock <= o.size {
-		return o.writeDirect(bufs)
-	}
-	var small []byte
-	for _, b := range bufs {
-		if len(b) < large {
-			small = append(small, b...)
-			continue
-		}
-		if err := o.writeAll(small, b); err != nil {
+	if o.direct != nil {
+		if err := o.writeBlocks(o.direct, bufs, n); !errors.Is(err, unix.EINVAL) { // else its blocks are larger
 			return err
 		}
-		small = small[:0]
-	}
-	err := o.writeAll(small)
-	if n >= early {
-		_ = unix.SyncFileRange(int(o.f.Fd()), o.at-int64(n), int64(n), unix.SYNC_FILE_RANGE_WRITE) // begin only
-	}
-	return err
-}
-
-func (o *osFile) writeDirect(bufs [][]byte) error {
-	if o.block == nil {
-		o.block = alignedBuffer(directWrite + 2*diskBlock)
-	}
-	start := o.at &^ (diskBlock - 1)
-	n := int(o.at - start)
-	if o.last != o.at {
-		if _, err := o.f.ReadAt(o.block[:n], start); err != nil {
-			return err
-		}
-	}
-	for _, b := range bufs {
-		n += copy(o.block[n:], b)
-	}
-	whole := (n + diskBlock - 1) &^ (diskBlock - 1)
-	clear(o.block[n:whole])
-	if _, err := o.direct.WriteAt(o.block[:whole], start); errors.Is(err, unix.EINVAL) { // its blocks are larger
 		o.direct.Close()
 		o.direct = nil
-		return o.Writev(bufs)
-	} else if err != nil {
+	}
+	return o.writeBlocks(o.f, bufs, n)
+}
+
+// writeBlocks appends n bytes, in whole blocks that are aligned in the file and in memory.
+func (o *osFile) writeBlocks(to *os.File, bufs [][]byte, n int) error {
+	var memory []byte
+	size := min(wholeBlocks(len(o.tail)+n), directWrite)
+	if n < smallWrite {
+		small := smallBlocks.Get().(*[]byte)
+		defer smallBlocks.Put(small)
+		memory = *small
+	} else {
+		memory = buffer.Get(size + diskBlock)
+		defer buffer.Free(memory)
+	}
+	blocks := memory[-uintptr(unsafe.Pointer(&memory[0]))%diskBlock:][:size]
+	start, used := o.at-int64(len(o.tail)), copy(blocks, o.tail)
+	for _, b := range bufs {
+		for len(b) > 0 {
+			if used == size {
+				if _, err := to.WriteAt(blocks, start); err != nil {
+					return err
+				}
+				start, used = start+int64(size), 0
+			}
+			taken := copy(blocks[used:], b)
+			b, used = b[taken:], used+taken
+		}
+	}
+	blocks = blocks[:wholeBlocks(used)]
+	clear(blocks[used:])
+	if _, err := to.WriteAt(blocks, start); err != nil {
 		return err
 	}
-	o.at = start + int64(n)
-	o.last = o.at
-	copy(o.block, o.block[n&^(diskBlock-1):n])
+	o.at, o.size = start+int64(used), max(o.size, start+int64(len(blocks)))
+	o.tail = append(o.tail[:0], blocks[used-used%diskBlock:used]...)
 	return nil
 }
 
-func (o *osFile) writeAll(bufs ...[]byte) error {
-	for _, b := range bufs {
-		n, err := o.f.WriteAt(b, o.at)
-		o.at += int64(n)
-		o.size = max(o.size, o.at)
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
+func wholeBlocks(n int) int { return (n + diskBlock - 1) &^ (diskBlock - 1) }
 
 func (o *osFile) Sync() error { return unix.Fdatasync(int(o.f.Fd())) }
 

@@ -126,6 +126,18 @@ func readFrame(r io.Reader) ([]byte, error) {
 	return body, nil
 }
 
+// firstFrame is readFrame without a copy. The result includes the head.
+func firstFrame(b []byte) ([]byte, error) {
+	if len(b) < frameHead {
+		return nil, errTorn
+	}
+	n := binary.BigEndian.Uint32(b)
+	if n == 0 || n > maxRecord || int(n) > len(b)-frameHead || crc32.Checksum(b[frameHead:][:n], castagnoli) != binary.BigEndian.Uint32(b[4:]) {
+		return nil, errTorn
+	}
+	return b[:frameHead+n], nil
+}
+
 func truncate(path string, size int64) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {

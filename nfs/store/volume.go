@@ -58,7 +58,7 @@ type Volume struct {
 	holds holds
 	began Position // of the present epoch
 
-	adopting sync.Mutex // held while the log has records that are not in the table, see Receive
+	adopting sync.RWMutex // read-locked while the log has records that are not in the table, see Receive
 
 	end     context.CancelFunc
 	stopped chan struct{}
@@ -144,8 +144,12 @@ func (v *Volume) Hangs() time.Duration {
 	return time.Since(*since)
 }
 
-// FlushLarge limits the memory for unstable writes; call it after replies that did not wait.
+// FlushLarge limits the memory for unstable writes; call it before replies that did not wait.
 func (v *Volume) FlushLarge() error { return v.wal.flushLarge() }
+
+// FlushEarly writes larger changes to an idle disk, so that a later Wait takes less time. It waits for the disk, so
+// call it after a reply. An error stops the volume.
+func (v *Volume) FlushEarly() { v.wal.flushEarly() }
 
 // Close makes a checkpoint and closes the volume; the next Open has nothing to replay.
 func (v *Volume) Close() error {
