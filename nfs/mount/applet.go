@@ -178,7 +178,7 @@ func (s Spec) dial(ctx context.Context) (net.Conn, error) {
 		return nil, err
 	}
 	if u, ok := c.(*net.UnixConn); ok {
-		_ = u.SetWriteBuffer(rpc.MaxRecord) // otherwise both ends wake each other five times for a large request
+		makeRoom(u)
 	}
 	if d, ok := ctx.Deadline(); ok {
 		c.SetDeadline(d)
@@ -193,4 +193,12 @@ func (s Spec) dial(ctx context.Context) (net.Conn, error) {
 	}
 	c.SetDeadline(time.Time{})
 	return c, nil
+}
+
+// makeRoom lets a connection take the largest request at once, whatever net.core.wmem_max is. Otherwise both ends wake
+// each other five times for it, which only takes longer.
+func makeRoom(c *net.UnixConn) {
+	if raw, err := c.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, rpc.MaxRecord) })
+	}
 }

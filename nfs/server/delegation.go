@@ -143,7 +143,7 @@ func (c *conn) delegationCall(proc uint32, args *xdr.Decoder, e *xdr.Encoder, re
 	case proto.ProcRead:
 		st, err = c.readDelegated(d, args, e)
 	case proto.ProcRecalled:
-		d.release(x.vol.Written()) // there may be no more changes
+		d.release(x.vol) // there may be no more changes
 		c.awaitRecall(d, e)
 	case proto.ProcReturn:
 		lost := args.Len() > 0 && args.Bool()
@@ -303,15 +303,16 @@ func (c *conn) change(d *delegation, args *xdr.Decoder, e *xdr.Encoder, rec []by
 	for _, ino := range failed {
 		e.U64(uint64(ino))
 	}
-	d.release(c.x.vol.Written(), request{end, rec})
+	d.release(c.x.vol, request{end, rec})
 	return proto.OK, nil
 }
 
 // release frees the memory of the requests whose changes are written, which is often later than their reply. New
 // memory for each request would take longer than to copy the data.
-func (d *delegation) release(written uint64, more ...request) {
+func (d *delegation) release(vol *store.Volume, more ...request) {
 	d.heldMu.Lock()
 	defer d.heldMu.Unlock()
+	written := vol.Written() // under the lock: it says nothing about requests that are executed meanwhile
 	d.held = slices.DeleteFunc(append(d.held, more...), func(r request) bool {
 		if r.lsn <= written {
 			buffer.Free(r.record)

@@ -16,8 +16,6 @@ import (
 const (
 	snapshotName  = "snapshot"
 	snapshotMagic = "appliance volume snapshot\n"
-	// maxSpare limits the spare segment, in Options.Checkpoint. A fast disk gets several times that until a checkpoint begins.
-	maxSpare = 4
 )
 
 // Checkpoint syncs the data files, saves the table, and deletes the log segments that are no longer
@@ -93,10 +91,8 @@ func (v *Volume) dropSegments(last uint64) error {
 		st, err := os.Stat(s.path)
 		switch {
 		case err != nil:
-		case st.Size() >= v.o.Checkpoint && v.DiskFree() > 16*uint64(v.o.Checkpoint):
-			if err = os.Rename(s.path, spare); err == nil && st.Size() > maxSpare*v.o.Checkpoint {
-				err = os.Truncate(spare, maxSpare*v.o.Checkpoint)
-			}
+		case st.Size() >= v.o.Checkpoint && st.Size() <= 2*v.o.Checkpoint && v.DiskFree() > 16*uint64(v.o.Checkpoint):
+			err = os.Rename(s.path, spare)
 		default:
 			if err = os.Remove(spare); err == nil || errors.Is(err, os.ErrNotExist) {
 				err = os.Remove(s.path)

@@ -27,7 +27,7 @@ func (p *pair) Ship(t *rapid.T) {
 		p.connect(t)
 	}
 	from, to := p.copied.Position().LSN, p.v.Position().LSN
-	var pending []func() error
+	var pending []func() error // no checkpoint is due meanwhile
 	has := from
 	receive := func(frames []byte, last uint64) error {
 		got, apply, err := p.copied.Receive(frames)

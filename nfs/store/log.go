@@ -69,6 +69,7 @@ type wal struct {
 	written uint64 // in the segment file
 	first   uint64 // LSN with which the segment begins
 	durable uint64 // fsynced, and stored by the replicas
+	wanted  uint64 // somebody waits until it is durable
 	segLen  int64  // bytes in all segments since the last checkpoint
 	buf     [][]byte
 	bufLen  int
@@ -162,6 +163,7 @@ func (w *wal) queue(head, rest []byte) error {
 func (w *wal) wait(lsn uint64) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.wanted = max(w.wanted, lsn)
 	for w.err == nil && w.durable < lsn {
 		w.lead(true)
 	}
@@ -195,6 +197,7 @@ func (w *wal) lead(sync bool) {
 		return
 	}
 	w.busy = true
+	sync = sync || w.wanted > w.durable // else those who wait might never get their turn
 	b := Batch{Epoch: w.epoch, First: w.written + 1, Last: w.next - 1, Frames: w.buf, Bytes: w.bufLen, Sync: sync}
 	w.buf, w.bufLen = nil, 0
 	w.mu.Unlock()

@@ -5,8 +5,53 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 )
+
+// busyDisk is a segment during each of whose writes as much more arrives.
+type busyDisk struct {
+	syncFile
+	w      *wal
+	writes int
+}
+
+func (d *busyDisk) Writev([][]byte) error {
+	time.Sleep(time.Millisecond)
+	if d.writes++; d.writes < 100 {
+		return d.w.append(&Record{Op: OpWrite, Data: make([]byte, early)})
+	}
+	return nil
+}
+
+// An fsync does not wait for the end of a large file that somebody else writes.
+func TestSyncBesideLargeWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := &busyDisk{}
+		w, err := newWAL(t.TempDir(), 1, 1, func(path string) (_ syncFile, err error) {
+			disk.syncFile, err = openSegment(path)
+			return disk, err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer w.close()
+		disk.w = w
+		if err := w.append(&Record{Op: OpWrite, Data: make([]byte, early)}); err != nil {
+			t.Fatal(err)
+		}
+		var writer sync.WaitGroup
+		defer writer.Wait()
+		writer.Go(w.flushEarly)
+		synctest.Wait()
+		began := time.Now()
+		if err := w.wait(1); err != nil || time.Since(began) > 2*time.Millisecond {
+			t.Errorf("after %v, with writes of 1ms: %v", time.Since(began), err)
+		}
+	})
+}
 
 // A segment has its records in order, however they are written.
 func TestSegment(t *testing.T) {

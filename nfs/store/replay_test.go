@@ -105,23 +105,6 @@ func TestOldRecordsDoNotComeBack(t *testing.T) {
 	}
 }
 
-// A fast disk gets much more than makes a checkpoint due. Its segments are used again, too, but not all of their space.
-func TestLongSegmentIsKeptInPart(t *testing.T) {
-	const due = 64 << 10
-	dir := t.TempDir()
-	v := open(t, dir, Options{Checkpoint: due})
-	defer v.Close()
-	v.end() // no other checkpoints
-	<-v.stopped
-	put(t, v, create(t, v, "f"), 0, make([]byte, 10*due))
-	if err := v.Checkpoint(); err != nil {
-		t.Fatal(err)
-	}
-	if st, err := os.Stat(filepath.Join(dir, spareName)); err != nil || st.Size() != maxSpare*due {
-		t.Error(st, err)
-	}
-}
-
 // After a power cut an old record may be in the place of a new one, between others. The log ends there.
 func TestOldRecordBetweenNewOnes(t *testing.T) {
 	dir := t.TempDir()
