@@ -49,9 +49,10 @@ type Loop struct {
 
 	// After is called after the events of a turn, unless it is nil.
 	After func()
-	ring  *ring    // see Transfer; nil where it is not permitted
-	asked bool     // for the ring
-	rooms [][]byte // what Transfer has read
+	ring  *ring       // see Transfer; nil where it is not permitted
+	asked bool        // for the ring
+	rooms [][]byte    // what Transfer has read
+	ops   []operation // the last ones, to use their memory again
 
 	load atomic.Int32 // see Load, times loadSpan
 

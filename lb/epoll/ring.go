@@ -9,8 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ringSize is how many operations a ring takes at once, and a power of two.
-const ringSize = 16
+// ringSize is how many operations a ring takes at once, and a power of two. After each system call the kernel
+// may run the processes that it has woken, so the operations of a turn should need only one.
+const ringSize = 64
 
 // A ring does several operations with one system call (io_uring_enter(2)). For a small
 // message the call costs more than what it does.
@@ -60,6 +61,7 @@ const (
 // An operation is one read or write on a socket, and its result.
 type operation struct {
 	opcode uint8
+	of     int // index of the Transfer
 	fd     int
 	b      []byte
 	n      int

@@ -27,34 +27,32 @@ func (l *Loop) Transfer(list []Transfer) {
 }
 
 func (l *Loop) transfer(list []Transfer) {
-	var ops [ringSize]operation
-	var at [ringSize]*Transfer // of the operations
 	for len(l.rooms) < len(list) {
-		l.rooms = append(l.rooms, make([]byte, TransferSize))
+		l.rooms, l.ops = append(l.rooms, make([]byte, TransferSize)), append(l.ops, operation{})
 	}
-	n := 0
+	reads := l.ops[:0]
 	for i := range list {
 		t := &list[i]
 		if t.Err = t.From.err; t.Err == nil {
-			ops[n], at[n] = operation{opcode: opRecv, fd: t.From.fd, b: l.rooms[i]}, t
-			n++
+			reads = append(reads, operation{opcode: opRecv, of: i, fd: t.From.fd, b: l.rooms[i]})
 		}
 	}
-	l.do(ops[:n])
-	writes := 0
-	for i, o := range ops[:n] {
-		t := at[i]
+	l.do(reads)
+	writes := reads[:0]
+	for i := range reads {
+		o := &reads[i]
+		t := &list[o.of]
 		if t.N, t.Err = t.From.got(o.n, TransferSize, o.err); t.Err != nil {
 			continue
 		}
 		if t.Err = t.To.err; t.Err == nil {
-			ops[writes], at[writes] = operation{opcode: opSend, fd: t.To.fd, b: o.b[:o.n]}, t
-			writes++
+			writes = append(writes, operation{opcode: opSend, of: o.of, fd: t.To.fd, b: o.b[:o.n]})
 		}
 	}
-	l.do(ops[:writes])
-	for i, o := range ops[:writes] {
-		t := at[i]
+	l.do(writes)
+	for i := range writes {
+		o := &writes[i]
+		t := &list[o.of]
 		if n, err := t.To.put(o.n, o.err); err != nil {
 			t.Err = err
 		} else if n < len(o.b) {
@@ -74,11 +72,11 @@ func (l *Loop) do(ops []operation) {
 	}
 	for i := range ops {
 		o := &ops[i]
-		call := uintptr(syscall.SYS_READ)
+		call := uintptr(syscall.SYS_RECVFROM)
 		if o.opcode == opSend {
-			call = syscall.SYS_WRITE
+			call = syscall.SYS_SENDTO
 		}
-		n, _, err := syscall.RawSyscall(call, uintptr(o.fd), uintptr(unsafe.Pointer(unsafe.SliceData(o.b))), uintptr(len(o.b)))
+		n, _, err := syscall.RawSyscall6(call, uintptr(o.fd), uintptr(unsafe.Pointer(unsafe.SliceData(o.b))), uintptr(len(o.b)), syscall.MSG_NOSIGNAL, 0, 0)
 		o.n, o.err = int(n), err
 	}
 }

@@ -43,7 +43,7 @@ func TestTransfersHaveTheSameResultTogether(t *testing.T) {
 			}
 			defer func() { l.Stop(); l.Run() }()
 			l.asked = !together
-			const each = 10 // more in all than a ring takes at once
+			const each = ringSize / 2 // more in all than a ring takes at once
 			kinds := []struct {
 				name string
 				set  func(from, to int)
