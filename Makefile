@@ -127,6 +127,7 @@ bench-proxy: ## compare the processor time of the proxy for a request with that 
 bench-volumes: test-deps ## compare volumes with a directory, and those with copies with one that has none (root)
 	$(call install,$(BENCH_DEPS))
 	$(ROOT) env "PATH=$$PATH" go test ./nfs/mount -run '^$$' -bench 'Volume|Copies' -benchtime 1x -timeout 30m
+	@dir=$$(mktemp -d) && gcc -O2 -Wall -o $$dir/floor nfs/mount/testdata/floor.c && (cd $$dir && $(ROOT) ./floor); code=$$?; $(ROOT) rm -rf $$dir; exit $$code
 
 bench-vip: ## compare how long the virtual address is away with keepalived, and count moves under full load (root; VIP_FOR=1h)
 	$(ROOT) env "PATH=$$PATH" "VIP_FOR=$(VIP_FOR)" go test ./lb/vip -run '^$$' -bench . -benchtime 1x -timeout 3h

@@ -204,8 +204,8 @@ const epochName = "epoch"
 // returns the last LSN when they are durable. Records that the copy has already are left out.
 //
 // Only after apply they are in the table and the data files, and frames may be modified. The caller must call it
-// once, and after that of the previous call has returned. A checkpoint waits for it, and the next Receive for that, so
-// it must not depend on the next Receive; it may run beside it. After an error of either the volume is stopped or unchanged.
+// once, and after that of the previous call has returned. It may run beside the next Receive, but must not wait for that,
+// since a checkpoint may come between them. After an error of either the volume is stopped or unchanged.
 func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err error) {
 	var records []*Record
 	var raw [][]byte // their frames
