@@ -7,8 +7,8 @@ import (
 	"sync"
 )
 
-// large is the size from which on buffers are used again.
-const large = 256 << 10
+// Large is the size in bytes from which on buffers are used again.
+const Large = 256 << 10
 
 // pools has *[]byte, with four sizes for each power of two.
 var pools [4 * bits.UintSize]sync.Pool
@@ -22,7 +22,7 @@ func class(n int) (pool *sync.Pool, size int) {
 
 // Get returns n bytes with any content. The caller may Free them.
 func Get(n int) []byte {
-	if n < large {
+	if n < Large {
 		return make([]byte, n)
 	}
 	pool, size := class(n)
@@ -34,7 +34,7 @@ func Get(n int) []byte {
 
 // Free gives memory to a later Get. Nobody may use it any more, up to its capacity.
 func Free(b []byte) {
-	if cap(b) < large {
+	if cap(b) < Large {
 		return
 	}
 	if pool, size := class(cap(b)); size == cap(b) {

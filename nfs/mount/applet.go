@@ -24,12 +24,10 @@ import (
 )
 
 const (
-	appletEnv   = "APPLIANCE_APPLET"
-	appletName  = "fuse-mount"
-	specEnv     = "APPLIANCE_MOUNT_SPEC"
-	readyFD     = 3
-	maxIO       = proto.MaxIO // of a FUSE request
-	maxInflight = 16          // large requests, each of which needs that much memory
+	appletEnv  = "APPLIANCE_APPLET"
+	appletName = "fuse-mount"
+	specEnv    = "APPLIANCE_MOUNT_SPEC"
+	readyFD    = 3
 )
 
 // Applet runs a mount process if this process was started for that, and does not return then. main
@@ -133,7 +131,7 @@ func unmountOnTerm(target string, log *slog.Logger) {
 func (s Spec) options() *fuse.MountOptions {
 	o := &fuse.MountOptions{
 		FsName: s.Volume,
-		Name:   strings.TrimPrefix(fuseType, "fuse."), MaxWrite: maxIO, MaxBackground: 32,
+		Name:   strings.TrimPrefix(fuseType, "fuse."), MaxWrite: proto.MaxIO, MaxBackground: 32,
 		EnableLocks: true, DisableXAttrs: true, DisableReadDirPlus: true,
 		ExplicitDataCacheControl: true, // see cache.go
 		DirectMountFlags:         unix.MS_NOSUID | unix.MS_NODEV,

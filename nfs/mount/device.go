@@ -9,6 +9,7 @@ import (
 	"time"
 	"unsafe"
 
+	"appliance/nfs/proto"
 	"appliance/raft/rawio"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -54,6 +55,7 @@ const (
 	smallRequest = 16 << 10 // and smaller ones do not keep their buffer
 	headers      = 4 << 10  // more than the kernel and the handler need besides data
 	maxIdle      = 4
+	maxInflight  = 16                    // large requests, each of which needs proto.MaxIO bytes
 	lookTime     = 40 * time.Microsecond // for which the process looks for the next request before it goes to sleep
 )
 
@@ -137,7 +139,7 @@ func (d *device) read(b []byte) (n int, err error) {
 
 var (
 	smallBuffers = sync.Pool{New: func() any { b := make([]byte, smallRequest+headers); return &b }}
-	largeBuffers = sync.Pool{New: func() any { b := make([]byte, maxIO+headers); return &b }}
+	largeBuffers = sync.Pool{New: func() any { b := make([]byte, proto.MaxIO+headers); return &b }}
 )
 
 func (d *device) answer(request []byte) {

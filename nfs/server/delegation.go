@@ -2,12 +2,10 @@ package server
 
 import (
 	"errors"
-	"slices"
 	"sync"
 	"syscall"
 	"time"
 
-	"appliance/nfs/buffer"
 	"appliance/nfs/proto"
 	"appliance/nfs/store"
 	"appliance/nfs/xdr"
@@ -18,7 +16,6 @@ const (
 	returnTime = 60 * time.Second       // after which a client loses a volume that it does not return
 	recallPoll = 10 * time.Second       // for which a client waits for a recall with one request
 	orderWait  = 100 * time.Millisecond // for changes that come before those of a request
-	maxHeld    = 64                     // requests whose memory is used again
 	maxFailed  = 1024                   // inodes in a reply
 )
 
@@ -39,14 +36,7 @@ type delegation struct {
 
 	failed []failure // the last ones
 
-	heldMu sync.Mutex
-	held   []request // whose data the volume still needs
-}
-
-// request is the memory of changes up to an LSN.
-type request struct {
-	lsn    uint64
-	record []byte
+	held heldRecords
 }
 
 // failure is a change that could not be made, because a block that it keeps in part is damaged, or the disk is full.
@@ -143,7 +133,7 @@ func (c *conn) delegationCall(proc uint32, args *xdr.Decoder, e *xdr.Encoder, re
 	case proto.ProcRead:
 		st, err = c.readDelegated(d, args, e)
 	case proto.ProcRecalled:
-		d.release(x.vol) // there may be no more changes
+		d.held.release(x.vol.Written) // there may be no more changes
 		c.awaitRecall(d, e)
 	case proto.ProcReturn:
 		lost := args.Len() > 0 && args.Bool()
@@ -303,23 +293,8 @@ func (c *conn) change(d *delegation, args *xdr.Decoder, e *xdr.Encoder, rec []by
 	for _, ino := range failed {
 		e.U64(uint64(ino))
 	}
-	d.release(c.x.vol, request{end, rec})
+	d.held.release(c.x.vol.Written, heldRecord{end, rec})
 	return proto.OK, nil
-}
-
-// release frees the memory of the requests whose changes are written, which is often later than their reply. New
-// memory for each request would take longer than to copy the data.
-func (d *delegation) release(vol *store.Volume, more ...request) {
-	d.heldMu.Lock()
-	defer d.heldMu.Unlock()
-	written := vol.Written() // under the lock: it says nothing about requests that are executed meanwhile
-	d.held = slices.DeleteFunc(append(d.held, more...), func(r request) bool {
-		if r.lsn <= written {
-			buffer.Free(r.record)
-		}
-		return r.lsn <= written
-	})
-	d.held = slices.Delete(d.held, 0, max(0, len(d.held)-maxHeld)) // the garbage collector gets them
 }
 
 // execute executes those of n changes that are new. Called with d.mu held.

@@ -111,22 +111,24 @@ func readFrame(r io.Reader) ([]byte, error) {
 		return nil, err
 	}
 	n := binary.BigEndian.Uint32(h[:])
-	if n == 0 || n > maxRecord {
+	if n > maxRecord {
 		return nil, errTorn
 	}
-	body := make([]byte, n)
-	if _, err := io.ReadFull(r, body); err == io.EOF || err == io.ErrUnexpectedEOF {
-		return nil, errTorn
-	} else if err != nil {
+	frame := append(make([]byte, 0, frameHead+n), h[:]...)[:frameHead+n]
+	_, err := io.ReadFull(r, frame[frameHead:])
+	if err == io.EOF || err == io.ErrUnexpectedEOF {
+		err = errTorn
+	}
+	if err == nil {
+		_, err = firstFrame(frame)
+	}
+	if err != nil {
 		return nil, err
 	}
-	if crc32.Checksum(body, castagnoli) != binary.BigEndian.Uint32(h[4:]) {
-		return nil, errTorn
-	}
-	return body, nil
+	return frame[frameHead:], nil
 }
 
-// firstFrame is readFrame without a copy. The result includes the head.
+// firstFrame returns the frame with which b begins, with its head, or errTorn if that is incomplete or damaged.
 func firstFrame(b []byte) ([]byte, error) {
 	if len(b) < frameHead {
 		return nil, errTorn
