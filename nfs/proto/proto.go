@@ -60,6 +60,8 @@ const (
 	OpDestroyClientid    = 57
 	OpReclaimComplete    = 58
 	OpLast41             = 58
+	OpAllocate           = 59
+	OpDeallocate         = 62
 	OpSeek               = 69
 	OpGetxattr           = 72
 	OpSetxattr           = 73

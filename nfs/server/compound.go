@@ -56,7 +56,7 @@ func init() {
 		proto.OpSecinfoNoName: opSecinfoNoName, proto.OpSequence: opSequence, proto.OpTestStateid: opTestStateid,
 		proto.OpDestroyClientid: opDestroyClientid, proto.OpReclaimComplete: opReclaimComplete,
 		proto.OpGetxattr: opGetxattr, proto.OpSetxattr: opSetxattr, proto.OpListxattrs: opListxattrs,
-		proto.OpRemovexattr: opRemovexattr, proto.OpSeek: opSeek,
+		proto.OpRemovexattr: opRemovexattr, proto.OpSeek: opSeek, proto.OpAllocate: opAllocate, proto.OpDeallocate: opDeallocate,
 	}
 }
 
@@ -74,7 +74,8 @@ var afterRestart = map[uint32]bool{proto.OpPutfh: true, proto.OpPutrootfh: true,
 // changing operations are not executed if their result might not fit into the reply.
 var changing = map[uint32]bool{proto.OpClose: true, proto.OpCreate: true, proto.OpLink: true, proto.OpLock: true,
 	proto.OpLocku: true, proto.OpOpen: true, proto.OpOpenDowngrade: true, proto.OpRemove: true, proto.OpRename: true,
-	proto.OpSetattr: true, proto.OpWrite: true, proto.OpSetxattr: true, proto.OpRemovexattr: true}
+	proto.OpSetattr: true, proto.OpWrite: true, proto.OpSetxattr: true, proto.OpRemovexattr: true,
+	proto.OpAllocate: true, proto.OpDeallocate: true}
 
 // changeResult is the maximum size of the result of a changing operation.
 const changeResult = 80

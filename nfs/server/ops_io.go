@@ -61,6 +61,16 @@ func (c *compound) mayRead(a store.Attr, sid proto.Stateid) proto.Status {
 	return proto.OK
 }
 
+func (c *compound) mayWrite(a store.Attr, sid proto.Stateid) proto.Status {
+	if st := c.ioState(sid, proto.AccessWrite); st != proto.OK {
+		return st
+	}
+	if (sid == proto.Anonymous || sid == proto.Bypass) && !c.may(a, 2) {
+		return proto.ErrAccess
+	}
+	return proto.OK
+}
+
 func opRead(c *compound) proto.Status {
 	sid := proto.DecodeStateid(c.d)
 	off, count := c.d.U64(), c.d.U32()
@@ -131,6 +141,36 @@ func opSeek(c *compound) proto.Status {
 	return proto.OK
 }
 
+// opAllocate reserves disk space (RFC 7862 section 15.1).
+func opAllocate(c *compound) proto.Status { return c.changeRange(c.x.vol.Allocate) }
+
+// opDeallocate makes a hole (RFC 7862 section 15.4).
+func opDeallocate(c *compound) proto.Status { return c.changeRange(c.x.vol.Deallocate) }
+
+func (c *compound) changeRange(change func(ino store.Ino, off, n uint64) (lsn uint64, err error)) proto.Status {
+	sid := proto.DecodeStateid(c.d)
+	off, n := c.d.U64(), c.d.U64()
+	if c.d.Err() != nil {
+		return proto.ErrBadXDR
+	}
+	a, st := c.attr()
+	if st == proto.OK {
+		st = c.mayWrite(a, sid)
+	}
+	if st != proto.OK {
+		return st
+	}
+	lsn, err := change(c.cur, off, n)
+	for errors.Is(err, syscall.EIO) && c.x.mend(c.cur) {
+		lsn, err = change(c.cur, off, n)
+	}
+	if err != nil {
+		return c.fail(err)
+	}
+	c.waitFor(lsn)
+	return proto.OK
+}
+
 func opWrite(c *compound) proto.Status {
 	sid := proto.DecodeStateid(c.d)
 	off, stable := c.d.U64(), c.d.U32()
@@ -151,11 +191,8 @@ func opWrite(c *compound) proto.Status {
 		if c.oldSession {
 			return proto.ErrDelay
 		}
-		if st := c.ioState(sid, proto.AccessWrite); st != proto.OK {
+		if st := c.mayWrite(a, sid); st != proto.OK {
 			return st
-		}
-		if (sid == proto.Anonymous || sid == proto.Bypass) && !c.may(a, 2) {
-			return proto.ErrAccess
 		}
 		if off != proto.AppendOffset {
 			o.Session = proto.SessionID{}

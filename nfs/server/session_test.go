@@ -223,6 +223,54 @@ func TestNoDelegation(t *testing.T) {
 	}
 }
 
+func TestAllocateAndDeallocate(t *testing.T) {
+	w := newWire(t, t.TempDir())
+	w.join("a")
+	w.call(3, func(e *xdr.Encoder) {
+		open("f", proto.AccessBoth)(e)
+		e.U32(proto.OpWrite)
+		proto.Current.Encode(e)
+		e.U64(0)
+		e.U32(proto.FileSync)
+		e.String("abcdef")
+	})
+	for _, tt := range []struct {
+		name   string
+		op     uint32
+		sid    proto.Stateid
+		off, n uint64
+		want   proto.Status
+		data   string // afterwards
+	}{
+		{"longer", proto.OpAllocate, proto.Anonymous, 4, 4, proto.OK, "abcdef\x00\x00"},
+		{"not shorter", proto.OpAllocate, proto.Anonymous, 0, 1, proto.OK, "abcdef\x00\x00"},
+		{"a hole", proto.OpDeallocate, proto.Anonymous, 1, 2, proto.OK, "a\x00\x00def\x00\x00"},
+		{"over the end", proto.OpDeallocate, proto.Anonymous, 5, 100, proto.OK, "a\x00\x00de\x00\x00\x00"},
+		{"nothing", proto.OpDeallocate, proto.Anonymous, 1, 0, proto.ErrInval, ""},
+		{"overflow", proto.OpAllocate, proto.Anonymous, 2, 1<<64 - 1, proto.ErrInval, ""},
+		{"an open from before a restart", proto.OpDeallocate, proto.DecodeStateid(xdr.NewDecoder(bytes.Repeat([]byte{7}, 16))), 0, 1, proto.ErrStaleStateid, ""},
+	} {
+		st, d := w.call(4, func(e *xdr.Encoder) {
+			e.U32(proto.OpPutrootfh)
+			e.U32(proto.OpLookup)
+			e.String("f")
+			e.U32(tt.op)
+			tt.sid.Encode(e)
+			e.U64(tt.off)
+			e.U64(tt.n)
+			e.U32(proto.OpRead)
+			proto.Anonymous.Encode(e)
+			e.U64(0)
+			e.U32(100)
+		})
+		var data xdr.Encoder
+		data.String(tt.data)
+		if rest := d.Rest(); st != tt.want || st == proto.OK && !bytes.HasSuffix(rest, data.B) {
+			t.Errorf("%s: got %v and %q, want %v and %q", tt.name, st, rest, tt.want, tt.data)
+		}
+	}
+}
+
 func TestSeek(t *testing.T) {
 	w := newWire(t, t.TempDir())
 	w.join("a")

@@ -14,16 +14,21 @@ func (v *Volume) SetAttr(ino Ino, s proto.SetAttr, o Origin) (lsn uint64, err er
 }
 
 func (v *Volume) set(r *Record) (lsn uint64, err error) {
-	ino, size := r.Ino, r.Set.Size
 	if !r.Set.Mask.Has(proto.AttrSize) {
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		return v.change(r)
 	}
-	f := v.files.acquire(ino)
+	f := v.files.acquire(r.Ino)
 	defer v.files.release(f)
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	return v.resize(r, f)
+}
+
+// resize is set for a record with a size. Called with the file's mu held.
+func (v *Volume) resize(r *Record, f *file) (lsn uint64, err error) {
+	ino, size := r.Ino, r.Set.Size
 	if err := v.stopAfter(v.files.settle(ino, f, true)); err != nil {
 		return 0, err
 	}

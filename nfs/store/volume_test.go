@@ -208,6 +208,24 @@ func (m *machine) Truncate(t *rapid.T) {
 	m.data[ino] = append(d[:min(n, len(d)):min(n, len(d))], make([]byte, max(0, n-len(d)))...)
 }
 
+func (m *machine) Allocate(t *rapid.T) {
+	ino := m.pick(t)
+	off, p := m.some(t)
+	lsn, err := m.v.Allocate(ino, uint64(off), uint64(len(p)))
+	m.check(t, lsn, err, 0)
+	m.data[ino] = written(m.data[ino], off+len(p), nil)
+}
+
+func (m *machine) Deallocate(t *rapid.T) {
+	ino := m.pick(t)
+	off, p := m.some(t)
+	lsn, err := m.v.Deallocate(ino, uint64(off), uint64(len(p)))
+	m.check(t, lsn, err, 0)
+	d := slices.Clone(m.data[ino])
+	clear(d[min(off, len(d)):min(off+len(p), len(d))])
+	m.data[ino] = d
+}
+
 func (m *machine) Checkpoint(t *rapid.T) {
 	if err := m.v.Checkpoint(); err != nil {
 		t.Fatal(err)

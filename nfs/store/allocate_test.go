@@ -1,0 +1,40 @@
+package store
+
+import (
+	"bytes"
+	"errors"
+	"math"
+	"syscall"
+	"testing"
+)
+
+func TestDiskSpaceIsReservedAndFreed(t *testing.T) {
+	const mib = 1 << 20
+	v := open(t, t.TempDir(), Options{MaxBytes: 16 * mib})
+	defer v.Close()
+	ino, want := create(t, v, "f"), make([]byte, 8*mib)
+	copy(want, bytes.Repeat([]byte{1}, 4*mib))
+	put(t, v, ino, 0, want[:4*mib])
+	step := func(name string, change func(Ino, uint64, uint64) (uint64, error), off, n, used uint64) {
+		t.Helper()
+		lsn, err := change(ino, off, n)
+		if err := errors.Join(err, v.Wait(lsn), v.Checkpoint()); err != nil {
+			t.Fatal(name, err)
+		}
+		a, _ := v.Attr(ino)
+		if got := v.Used(a); got < used || got > used+64<<10 || !bytes.Equal(content(t, v, ino), want) {
+			t.Fatalf("%s: %d bytes on disk, want %d, or wrong content", name, got, used)
+		}
+	}
+	step("reserved", v.Allocate, 2*mib, 6*mib, 8*mib)
+	clear(want[mib-5 : 3*mib+5])
+	step("a hole in data", v.Deallocate, mib-5, 2*mib+10, 6*mib)
+	step("reserved space, and after the end", v.Deallocate, 4*mib, math.MaxInt64, 2*mib)
+
+	for want, r := range map[error][2]uint64{syscall.EINVAL: {0, 0}, syscall.EFBIG: {maxFileSize, 1}, syscall.ENOSPC: {0, 17 * mib}} {
+		_, err := v.Allocate(ino, r[0], r[1])
+		if a, _ := v.Attr(ino); !errors.Is(err, want) || a.Size != 8*mib {
+			t.Errorf("%d: got %v and size %d, want %v", r, err, a.Size, want)
+		}
+	}
+}
