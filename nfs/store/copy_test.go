@@ -173,7 +173,7 @@ func TestCopiesAgainstModel(t *testing.T) {
 			}
 		}()
 		rt.Repeat(map[string]func(*rapid.T){"create": p.Create, "remove": p.Remove, "rename": p.Rename, "link": p.Link,
-			"write": p.Write, "truncate": p.Truncate, "checkpoint": p.Checkpoint,
+			"write": p.Write, "truncate": p.Truncate, "allocate": p.Allocate, "deallocate": p.Deallocate, "checkpoint": p.Checkpoint,
 			"ship": p.Ship, "checkpoint copy": p.CheckpointCopy, "crash copy": p.CrashCopy, "restart": p.Restart, "promote": p.Promote, "": p.Check})
 	})
 }

@@ -328,7 +328,7 @@ func TestVolumeAgainstModel(t *testing.T) {
 		m.reopen(rt)
 		defer func() { crash(m.v) }()
 		rt.Repeat(map[string]func(*rapid.T){"create": m.Create, "remove": m.Remove, "rename": m.Rename, "link": m.Link,
-			"write": m.Write, "truncate": m.Truncate, "checkpoint": m.Checkpoint, "crash": m.Crash, "close": m.Close, "": m.Check})
+			"write": m.Write, "truncate": m.Truncate, "allocate": m.Allocate, "deallocate": m.Deallocate, "checkpoint": m.Checkpoint, "crash": m.Crash, "close": m.Close, "": m.Check})
 	})
 }
 
