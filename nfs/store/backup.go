@@ -2,6 +2,7 @@ package store
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -48,7 +49,7 @@ func (v *Volume) Backup(put Part) error {
 	if !h.Held() {
 		return errOutrun
 	}
-	return err
+	return cmp.Or(v.Err(), err) // after Close the files may be those of another history
 }
 
 // hold encodes the table and keeps the log after it. It returns the sizes of the files that have

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -178,7 +179,7 @@ func (v *Volume) Scrub(ctx context.Context, mend func(Ino) bool) error {
 			for errors.Is(err, syscall.EIO) && ctx.Err() == nil && mend(ino) {
 				_, eof, _, err = v.Read(ino, off, buf)
 			}
-			if err := sleep.For(ctx, scrubPause); err != nil {
+			if err := cmp.Or(v.Err(), sleep.For(ctx, scrubPause)); err != nil {
 				return err
 			}
 			if eof || errors.Is(err, syscall.ESTALE) { // removed meanwhile

@@ -4,10 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"appliance/raft/durable"
@@ -27,6 +30,7 @@ type files struct {
 	later  int           // bytes that are written later
 	behind map[Ino]*file // those with such data
 	log    *wal          // nil until it has been replayed
+	closed atomic.Bool   // no file is opened any more
 
 	syncDir func(string) error // tests count its calls
 }
@@ -44,6 +48,7 @@ type file struct {
 
 	// The rest is guarded by files.mu.
 	users   int
+	freed   Ino // not 0: deleted, and forgotten when its last user ends
 	dirty   bool
 	oldest  uint64   // LSN of the first in later
 	stale   blocks   // changed since the last checkpoint
@@ -76,7 +81,10 @@ func (fs *files) acquire(ino Ino) *file {
 func (fs *files) release(f *file) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	f.users--
+	if f.users--; f.users == 0 && f.freed != 0 {
+		fs.closeFile(f)
+		delete(fs.byNo, f.freed)
+	}
 	if fs.open > maxOpenFiles {
 		fs.closeIdle()
 	}
@@ -145,6 +153,9 @@ func (fs *files) handle(ino Ino, f *file, size uint64, create bool) (*os.File, e
 	defer f.once.Unlock()
 	if f.f != nil {
 		return f.f, nil
+	}
+	if fs.closed.Load() {
+		return nil, errClosed
 	}
 	h, err := os.OpenFile(fs.path(ino), os.O_RDWR, 0)
 	if errors.Is(err, os.ErrNotExist) {
@@ -252,11 +263,10 @@ func (fs *files) truncate(ino Ino, f *file, oldSize, size uint64) error {
 
 // remove deletes the data of a freed inode, which no client can access any more.
 func (fs *files) remove(ino Ino) error {
+	f := fs.acquire(ino)
+	defer fs.release(f)
 	fs.mu.Lock()
-	if f := fs.byNo[ino]; f != nil && f.users == 0 {
-		fs.closeFile(f)
-		delete(fs.byNo, ino)
-	}
+	f.freed = ino
 	fs.mu.Unlock()
 	for _, p := range []string{fs.path(ino), fs.sumPath(ino)} {
 		if err := os.Remove(p); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -348,10 +358,18 @@ func (fs *files) sweep(owned func(Ino) bool) error {
 	return nil
 }
 
+// close waits for those who use a file, and lets nobody open one again: the directory may get another user, for whom
+// the sizes of this volume's table are wrong.
 func (fs *files) close() {
+	fs.closed.Store(true)
 	fs.mu.Lock()
-	defer fs.mu.Unlock()
-	for _, f := range fs.byNo {
+	all := slices.Collect(maps.Values(fs.byNo))
+	fs.mu.Unlock()
+	for _, f := range all {
+		f.mu.Lock()
+		fs.mu.Lock()
 		fs.closeFile(f)
+		fs.mu.Unlock()
+		f.mu.Unlock()
 	}
 }

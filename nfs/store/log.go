@@ -33,6 +33,8 @@ type Shipper interface {
 // data on disk is consistent; restart the server after removing the cause.
 var ErrFailed = errors.New("volume stopped")
 
+var errClosed = fmt.Errorf("%w: closed", ErrFailed)
+
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 const (
@@ -295,7 +297,7 @@ func (w *wal) close() error {
 	}
 	err := w.err
 	if w.err == nil {
-		w.err = fmt.Errorf("%w: closed", ErrFailed)
+		w.err = errClosed
 	}
 	w.done.Broadcast()
 	return errors.Join(err, w.f.Close())

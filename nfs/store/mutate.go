@@ -167,7 +167,7 @@ func (v *Volume) handleError(f *file, err error) error {
 	case err == nil:
 		return nil
 	case !errors.As(err, &damaged):
-		return v.fail(err)
+		return v.stopAfter(err)
 	case v.files.addDamage(f, damaged.block):
 		v.o.Log.Error("volume: "+damaged.Error(), "dir", v.dir)
 	}

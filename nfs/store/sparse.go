@@ -77,7 +77,7 @@ func (v *Volume) Seek(ino Ino, off uint64, hole bool) (at uint64, a Attr, err er
 	}
 	h, err := v.files.handle(ino, f, a.Size, false)
 	if err != nil {
-		return 0, a, v.fail(err)
+		return 0, a, v.stopAfter(err)
 	}
 	if h == nil {
 		return none, a, nil

@@ -142,6 +142,9 @@ func (fs *files) sumFile(ino Ino, f *file) (*os.File, error) {
 // openSums opens the checksum file of a data file; nil if there is none and create is false. Called
 // with once held.
 func (fs *files) openSums(ino Ino, f *file, create bool) (*os.File, error) {
+	if fs.closed.Load() {
+		return nil, errClosed
+	}
 	s, err := os.OpenFile(fs.sumPath(ino), os.O_RDWR, 0)
 	if !errors.Is(err, os.ErrNotExist) {
 		return s, err

@@ -151,7 +151,8 @@ func (v *Volume) FlushLarge() error { return v.wal.flushLarge() }
 // call it after a reply. An error stops the volume.
 func (v *Volume) FlushEarly() { v.wal.flushEarly() }
 
-// Close makes a checkpoint and closes the volume; the next Open has nothing to replay.
+// Close makes a checkpoint and closes the volume; the next Open has nothing to replay. When it returns, no call
+// uses the data files any more, and later ones return ErrFailed.
 func (v *Volume) Close() error {
 	v.end()
 	<-v.stopped
