@@ -34,6 +34,7 @@ type client struct {
 	start  time.Time
 	limit  time.Duration // for the head of the response
 	show   bool          // the response names the target
+	tally  *tally        // that counts the request
 	target *target
 	b      *backendConn
 	out    outcome
@@ -212,7 +213,11 @@ func (c *client) choose() bool {
 	if t == nil || !t.begin() {
 		return false
 	}
-	c.target, c.limit, c.start, c.out = t, o.ResponseTimeout, c.w.Now(), outcome{}
+	if !p.admit(live, pool) {
+		t.end()
+		return c.choose()
+	}
+	c.tally, c.target, c.limit, c.start, c.out = pool.tally, t, o.ResponseTimeout, c.w.Now(), outcome{}
 	c.show = o.ShowBackend
 	if p.cfg.Access != nil {
 		c.access = Access{Path: strings.Clone(path), Route: route.name, Service: route.Service}
@@ -252,7 +257,7 @@ func (c *client) send(head int) {
 	c.phase = waiting
 	b, err := w.connect(c.target, !c.replayable())
 	if err != nil {
-		c.target.end()
+		c.end()
 		c.handOver(&begun{target: c.target, failure: &failure{err: err}, start: c.start})
 		return
 	}
@@ -290,7 +295,13 @@ func (c *client) detach(reuse bool) {
 	} else {
 		b.Close()
 	}
+	c.end()
+}
+
+// end undoes the counts of choose.
+func (c *client) end() {
 	c.target.end()
+	c.tally.admitted.Add(-1)
 }
 
 // cancel ends a request whose client has left.

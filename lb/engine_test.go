@@ -19,6 +19,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"appliance/raft/model"
 )
 
 // startEngine is an ingress that counts the requests that the engine hands over.
@@ -368,6 +370,25 @@ func TestEngineStopsInOrder(t *testing.T) {
 	defer p.mu.Unlock()
 	if len(p.engines) > 0 {
 		t.Error("the proxy still knows the engine")
+	}
+}
+
+// Limits of time and size are the most common rules, and cost nothing.
+func TestEngineServesRoutesWithLimits(t *testing.T) {
+	in, over := startEngine(t)
+	b, _ := backend(t, "a", named("a"))
+	limit := model.Duration(time.Minute)
+	tab, err := NewTable([]Route{{Host: "app", Service: "svc", Options: Options{ResponseTimeout: limit.D(), MaxBodyBytes: 4},
+		Rules: &model.Route{Host: "app", Timeout: &limit, MaxBody: 4.0 / (1 << 20)}}}, []Service{{Name: "svc", Backends: []Backend{b}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	in.Swap(tab)
+	if code, _ := in.do(t, in.request(t, "POST", "/", strings.NewReader("1234"))); code != 200 || over.Load() != 0 {
+		t.Errorf("%d, %d handed over", code, over.Load())
+	}
+	if code, _ := in.do(t, in.request(t, "POST", "/", strings.NewReader("12345"))); code != 413 {
+		t.Error(code)
 	}
 }
 

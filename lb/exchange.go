@@ -45,6 +45,8 @@ type exchange struct {
 	held   time.Duration // by a pause of the route, or until its password was checked
 	leave  func()        // ends what the route's rules count; nil: nothing
 	passed *memory       // whose rules have let the request pass
+
+	admitted *tally // that counts it
 }
 
 // outcome is recorded in the counters and the access log.
@@ -337,6 +339,7 @@ func requestTarget(uri string) string {
 
 // finish counts the request and logs it.
 func (x *exchange) finish() {
+	x.dismiss()
 	if x.out.headAfter > 0 {
 		x.out.headAfter -= x.held // else a pause would make a release look slow, which ends its deployment
 	}

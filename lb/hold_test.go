@@ -1,7 +1,13 @@
 package lb
 
 import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -96,5 +102,65 @@ func TestPausesMakeNoReleaseSlow(t *testing.T) {
 	x.finish()
 	if slowest := p.ledger.row("", "").snapshot().Latency.Quantile(1); slowest > time.Minute {
 		t.Errorf("%s", slowest)
+	}
+}
+
+// When Paused says so, the app has no request and gets none: its database can be switched. A WebSocket stays.
+func TestPausedTellsWhenTheAppIsQuiet(t *testing.T) {
+	in := startIngress(t, Server{})
+	var begun, ended atomic.Int64
+	b, _ := backend(t, "a", func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Upgrade") != "" {
+			c, _, _ := http.NewResponseController(w).Hijack()
+			defer c.Close()
+			fmt.Fprint(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
+			_, _ = io.Copy(c, c)
+			return
+		}
+		time.Sleep(time.Duration(begun.Add(1)%3) * time.Millisecond)
+		ended.Add(1)
+	})
+	pause := func(p *model.Pause) {
+		tab, err := NewTable([]Route{{Host: "app", Service: "svc", Pause: p}, {Host: "other", Service: "other"}},
+			[]Service{{Name: "svc", Backends: []Backend{b}}, {Name: "other"}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		in.Swap(tab)
+	}
+	quiet := func() bool {
+		paused, requests := in.Paused(func(service string) bool { return service == "svc" })
+		return paused && requests == 0
+	}
+	pause(nil)
+	socket, err := net.Dial("tcp", in.addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer socket.Close()
+	fmt.Fprint(socket, "GET / HTTP/1.1\r\nHost: app\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
+	if resp, err := http.ReadResponse(bufio.NewReader(socket), nil); err != nil || resp.StatusCode != 101 || quiet() {
+		t.Fatal(resp, err, quiet())
+	}
+	var n atomic.Int64
+	stop := in.load(t, 8, func() *http.Request {
+		r := in.request(t, "GET", "/", nil)
+		r.Close = n.Add(1)%3 == 0 // new connections begin at the engine
+		return r
+	})
+	for range 50 {
+		from := begun.Load()
+		wait(t, "requests", func() bool { return begun.Load() > from+20 })
+		pause(&model.Pause{Until: time.Now().Add(time.Hour)})
+		wait(t, "the pause", quiet)
+		done := ended.Load()
+		time.Sleep(5 * time.Millisecond)
+		if begun.Load() != done {
+			t.Errorf("%d requests were at the app during the pause", begun.Load()-done)
+		}
+		pause(nil)
+	}
+	if _, failures := stop(); len(failures) > 0 {
+		t.Error(failures)
 	}
 }

@@ -16,6 +16,7 @@ import (
 type options struct {
 	rules     *model.Route
 	pause     *model.Pause
+	forwards  bool           // the rules ask for nothing but what Options has
 	fault     string         // why the rules cannot be applied; then no request reaches the app
 	redirect  *regexp.Regexp // nil: every address
 	replace   *regexp.Regexp
@@ -35,6 +36,9 @@ func compile(rules *model.Route, pause *model.Pause) *options {
 		rules = &model.Route{}
 	}
 	o := &options{rules: rules, pause: pause, requests: headers(rules.RequestHeaders), responses: headers(rules.ResponseHeaders)}
+	rest := *rules
+	rest.Timeout, rest.MaxBody = nil, 0
+	o.forwards = rest.Plain()
 	pattern := func(text string) *regexp.Regexp {
 		re, err := regexp.Compile(text)
 		if err != nil {

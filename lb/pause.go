@@ -2,6 +2,7 @@ package lb
 
 import (
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 )
@@ -28,7 +29,15 @@ func (x *exchange) find() (*snapshot, bool) {
 			x.badRequest("The path leads to different routes, depending on who reads it.")
 			return nil, false
 		}
-		if p := x.route.Pause; !p.Active(time.Now()) || p.Page != "" {
+		if p := x.route.Pause; !p.Active(time.Now()) {
+			if pool := live.pools[x.route.Service]; pool != nil {
+				if !x.p.admit(live, pool) {
+					continue
+				}
+				x.admitted = pool.tally
+			}
+			return live, true
+		} else if p.Page != "" {
 			return live, true
 		}
 		if o := x.route.options; o.fault == "" && o.guard(x, live.memories[o]) { // who may not pass takes nobody's place
@@ -62,4 +71,36 @@ func (x *exchange) hold(live *snapshot) bool {
 		return false
 	}
 	return true
+}
+
+// admit counts a request that no pause stops in the table live, unless there is a newer one. It increments first and checks
+// second, while Paused looks at the table first: so no request reaches a backend after that has returned zero.
+func (p *Proxy) admit(live *snapshot, to *pool) bool {
+	to.admitted.Add(1)
+	if p.live.Load() != live {
+		to.admitted.Add(-1)
+		return false
+	}
+	return true
+}
+
+// dismiss ends what admit has counted. It may be called again.
+func (x *exchange) dismiss() {
+	if x.admitted != nil {
+		x.admitted.admitted.Add(-1)
+		x.admitted = nil
+	}
+}
+
+// Paused reports whether all routes to some services are paused, and how many of their requests are still in
+// progress. Upgraded connections and those of public ports do not count.
+func (p *Proxy) Paused(some func(service string) bool) (paused bool, requests int64) {
+	live, now := p.live.Load(), time.Now()
+	paused = !slices.ContainsFunc(live.table.Routes(), func(r Route) bool { return some(r.Service) && !r.Pause.Active(now) })
+	for name, pool := range live.pools {
+		if some(name) {
+			requests += pool.admitted.Load()
+		}
+	}
+	return paused, requests
 }

@@ -43,8 +43,8 @@ type Proxy struct {
 
 	mu      sync.Mutex // serializes Swap
 	targets map[targetKey]*target
-	rounds  map[string]*atomic.Uint64 // per service
-	engines []*engine                 // that are running
+	tallies map[string]*tally // per service
+	engines []*engine         // that are running
 
 	held  atomic.Int64                  // requests of paused routes
 	ended atomic.Pointer[chan struct{}] // closed and replaced when a closed target has nothing in flight any more
@@ -62,7 +62,7 @@ type snapshot struct {
 
 // New makes a proxy with an empty table.
 func New(cfg Config) *Proxy {
-	p := &Proxy{cfg: cfg, log: cfg.Log, unread: clientUnacked, targets: map[targetKey]*target{}, rounds: map[string]*atomic.Uint64{}}
+	p := &Proxy{cfg: cfg, log: cfg.Log, unread: clientUnacked, targets: map[targetKey]*target{}, tallies: map[string]*tally{}}
 	if p.log == nil {
 		p.log = slog.Default()
 	}
@@ -84,7 +84,7 @@ func (p *Proxy) Swap(t *Table) {
 	seen := make(map[targetKey]bool, len(p.targets))
 	var closing []*target
 	for _, s := range t.services {
-		pl := &pool{service: s, next: p.round(s.Name), none: p.ledger.row(s.Name, ""), plain: true}
+		pl := &pool{service: s, tally: p.tally(s.Name), none: p.ledger.row(s.Name, ""), plain: true}
 		for _, b := range s.Backends {
 			k := targetKey{b.ID, b.Addr}
 			seen[k] = true
@@ -129,9 +129,9 @@ func (p *Proxy) Swap(t *Table) {
 		used[releaseKey{tg.service, tg.release}] = true
 	}
 	p.ledger.forget(used)
-	for name := range p.rounds {
+	for name := range p.tallies {
 		if _, ok := t.services[name]; !ok {
-			delete(p.rounds, name)
+			delete(p.tallies, name)
 		}
 	}
 	for _, e := range p.engines {
@@ -163,11 +163,11 @@ func (p *Proxy) remember(t *Table) map[*options]*memory {
 	return out
 }
 
-func (p *Proxy) round(service string) *atomic.Uint64 {
-	if p.rounds[service] == nil {
-		p.rounds[service] = new(atomic.Uint64)
+func (p *Proxy) tally(service string) *tally {
+	if p.tallies[service] == nil {
+		p.tallies[service] = new(tally)
 	}
-	return p.rounds[service]
+	return p.tallies[service]
 }
 
 func (p *Proxy) target(k targetKey, service string, b Backend) *target {

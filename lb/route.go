@@ -120,7 +120,7 @@ func (b *Backend) normalize(service string) error {
 
 // plain reports whether requests of the route need nothing but to be forwarded.
 func (r *Route) plain(now time.Time) bool {
-	return r.options == nil || r.Rules == nil && !r.Pause.Active(now)
+	return r.options == nil || r.options.forwards && !r.Pause.Active(now)
 }
 
 // isHostField reports whether a Host header names one host, and perhaps its port (RFC 9110, 7.2).

@@ -97,15 +97,21 @@ func (t *target) healthy() (back bool) {
 	return true
 }
 
+// tally is what successive tables share of a service.
+type tally struct {
+	next     atomic.Uint64 // so that Swap does not restart the round-robin
+	admitted atomic.Int64  // requests that may reach a backend, see Proxy.admit
+}
+
 // pool is the set of one service's targets in one table.
 type pool struct {
 	service  Service
 	targets  []*target
 	weights  []int
 	schedule []int
-	next     *atomic.Uint64 // shared by successive tables, so that Swap does not restart the round-robin
-	none     *releaseCount  // counts requests for which there was no backend
-	plain    bool           // no target needs more than the request
+	*tally
+	none  *releaseCount // counts requests for which there was no backend
+	plain bool          // no target needs more than the request
 }
 
 // pick chooses a target that is not in tried: the next one in round-robin

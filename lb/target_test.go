@@ -1,13 +1,12 @@
 package lb
 
 import (
-	"sync/atomic"
 	"testing"
 	"time"
 )
 
 func testPool(n int) *pool {
-	p := &pool{next: new(atomic.Uint64)}
+	p := &pool{tally: new(tally)}
 	for range n {
 		p.targets = append(p.targets, &target{})
 		p.weights = append(p.weights, 1)

@@ -31,6 +31,7 @@ func (x *exchange) switchProtocols(u *upstream, resp *http.Response) {
 		conn = s.Conn
 	}
 	defer conn.Close()
+	x.dismiss() // a pause does not wait for the end of the connection
 	x.out.status, x.wrote = resp.StatusCode, true
 	_ = conn.SetDeadline(time.Time{}) // client and backend decide how long it lasts
 	stripHops(resp.Header)

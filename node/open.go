@@ -317,6 +317,7 @@ func (n *Node) openIngress(context.Context) (err error) {
 	n.drains = &ingress.Drains{Store: n.store, Routes: routes, Proxy: n.proxy, Earlier: ingress.Earlier{Dir: earlierDir(n.cfg.Run)},
 		Client: n.dialer.Client(), Self: n.cfg.ID, Alive: n.members.Alive, Log: n.log}
 	n.rpc.Handle("GET "+ingress.PathDrain, n.drains)
+	n.rpc.Handle("POST "+ingress.PathPaused, n.drains.PausedHandler())
 	n.part("routes", func(ctx context.Context) error {
 		if n.ready.CatchUp(ctx, n.members.MasterAccepts) != nil || n.catalog.Fresh(ctx) != nil {
 			return nil
@@ -417,7 +418,7 @@ func (n *Node) openAPI(context.Context) error {
 	admission := &api.Admission{Next: n.proposer, Store: n.store, Admit: sched.Admit, Fetch: n.fetcher.Fetch,
 		Images: images.Configs{Index: images.Index{Store: n.store}, Blobs: n.blobs}}
 	n.api = &api.Server{Store: n.store, Proposer: admission, Cluster: n.apiCluster(), Secrets: n.trust.Secrets, Registries: n.logins,
-		AccessLog: n.accessLogs.Read, Metrics: n.writeMetrics, Authorize: n.access.API, CheckVIP: func(address string) error { return n.vip.Check(address) },
+		AccessLog: n.accessLogs.Read, Paused: n.drains.Paused, Metrics: n.writeMetrics, Authorize: n.access.API, CheckVIP: func(address string) error { return n.vip.Check(address) },
 		Volumes: n.volumes, Version: n.version, Upgrade: upgrader{n.levels, n.comparer}, Term: n.term, Log: n.log}
 	if n.orders != nil {
 		n.api.Certificates = n.orders

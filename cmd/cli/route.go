@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"strings"
 	"time"
 
 	"appliance/cmd/cli/ui"
@@ -26,8 +27,11 @@ func (a *app) routePauseCmd() *cobra.Command {
 most. They notice nothing but the delay: time enough to switch a database. With --page
 they see a text instead, until the app is resumed.
 
-Its instances go on running, and other apps still reach them. So do connections to
-public ports.`,
+The command returns when all proxies have stopped, and the requests in progress have
+ended. If that takes more than ten seconds, it fails, and the pause stays.
+
+Its instances go on running, and other apps still reach them. So do open WebSockets,
+and connections to public ports.`,
 		Example: "  appliance route pause shop --for 30s\n  appliance route pause shop --page \"Back at ten.\"\n  appliance route resume shop",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -63,11 +67,11 @@ func (a *app) pause(cmd *cobra.Command, name string, req *api.PauseRequest) erro
 	if err != nil {
 		return err
 	}
-	var p model.Pause
+	var p api.PauseResponse
 	if err := c.Post(cmd.Context(), "/pause", req, &p); err != nil {
 		return err
 	}
-	return a.show(p, func(w *ui.Printer) {
+	err = a.show(p, func(w *ui.Printer) {
 		id, until := fullID(req.App, req.Env), "until: appliance route resume "+fullID(req.App, req.Env)
 		if !p.Until.IsZero() {
 			until = "until " + p.Until.Local().Format(time.TimeOnly) + ", or " + until
@@ -81,4 +85,16 @@ func (a *app) pause(cmd *cobra.Command, name string, req *api.PauseRequest) erro
 			w.Line("visitors of %s wait %s", id, until)
 		}
 	})
+	switch {
+	case err != nil:
+		return err
+	case len(p.Unconfirmed) > 0:
+		return model.Errorf(model.CodeUnavailable, "requests may still reach the app").
+			Because("the pause is set, but %s did not confirm it", strings.Join(p.Unconfirmed, ", ")).Try("appliance doctor")
+	case p.InProgress > 0:
+		return model.Errorf(model.CodeUnavailable, "the app still has requests in progress").
+			Because("new ones are stopped, but %d have not ended, such as downloads or streams of events", p.InProgress).
+			Try("repeat the command to wait for them")
+	}
+	return nil
 }

@@ -262,7 +262,14 @@ func (s *Server) pause(ctx context.Context, req *PauseRequest) (any, error) {
 	case wait > 0:
 		p.Until = now.Add(wait)
 	}
-	return p, s.setPause(ctx, id, p, now)
+	if err := s.setPause(ctx, id, p, now); err != nil {
+		return nil, err
+	}
+	out := &PauseResponse{Pause: *p}
+	if s.Paused != nil { // half of the time is left for what the pause is for
+		out.InProgress, out.Unconfirmed = s.Paused(ctx, id, cmp.Or(wait, maxPause)/2)
+	}
+	return out, nil
 }
 
 // setPause sets the pause of an app, or of all apps of a project.

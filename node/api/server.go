@@ -96,6 +96,8 @@ type Server struct {
 	// lines, all if tail is 0, or new ones.
 	AccessLog func(ctx context.Context, app string, tail int, follow bool, w io.Writer) error
 	Metrics   func(w io.Writer) error // of this node's ingress, for Prometheus
+	// Paused waits for the pause of an app or a project, see ingress.Drains.Paused; nil: nothing waits.
+	Paused func(ctx context.Context, app string, wait time.Duration) (requests int64, unconfirmed []string)
 	// CheckVIP returns an error if this master could not hold an address; nil: any is possible.
 	CheckVIP func(address string) error
 	// Pass sends a request that only masters may handle to one of them, with

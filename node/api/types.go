@@ -97,6 +97,13 @@ type PauseRequest struct {
 	Resume bool           `json:"resume,omitempty"` // ends the pause
 }
 
+// PauseResponse is the response to POST /pause. It comes when no request reaches the app any more, or after ten seconds.
+type PauseResponse struct {
+	model.Pause
+	InProgress  int64    `json:"inProgress,omitempty"`  // requests that have not ended, without WebSockets
+	Unconfirmed []string `json:"unconfirmed,omitempty"` // names of nodes whose proxies may still forward requests
+}
+
 // DefaultPause is how long requests wait unless the app is resumed before.
 const DefaultPause = time.Minute
 

@@ -57,7 +57,7 @@ func (d *Drains) Wait(ctx context.Context, task string) {
 		}
 	})
 	for n := range state.Nodes.All(d.Store.Snapshot()) {
-		if n.ID == d.Self || !n.Ingress || n.Status != model.NodeReady || !d.Alive(n.ID) {
+		if n.ID == d.Self || !d.serves(n) {
 			continue
 		}
 		wg.Go(func() {
@@ -66,6 +66,11 @@ func (d *Drains) Wait(ctx context.Context, task string) {
 			}
 		})
 	}
+}
+
+// serves reports whether visitors may reach a node's proxy.
+func (d *Drains) serves(n *model.Node) bool {
+	return n.Ingress && n.Status == model.NodeReady && d.Alive(n.ID)
 }
 
 // ask waits for one node. The head of its response says that its proxy sends no new

@@ -2,6 +2,7 @@ package ingress
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
@@ -17,7 +18,7 @@ import (
 	"appliance/raft/model"
 )
 
-// A task may stop when the proxy of every node has finished with it. Nodes that cannot
+// A task may stop, and a pause is complete, when the proxy of every node has finished with it. Nodes that cannot
 // say so are not waited for.
 func TestDrainsWaitForAllProxies(t *testing.T) {
 	answer := make(chan struct{})
@@ -48,6 +49,7 @@ func TestDrainsWaitForAllProxies(t *testing.T) {
 	}
 	mux := http.NewServeMux()
 	mux.Handle("GET "+PathDrain, there)
+	mux.Handle("POST "+PathPaused, there.PausedHandler())
 	here.Client, here.Self = serve("there", mux).Client(), "id-here"
 	node("here", at.IP.String())
 	c.Deploy(web("/test/web", model.Route{Host: "web"}))
@@ -80,6 +82,13 @@ func TestDrainsWaitForAllProxies(t *testing.T) {
 	if drained(100 * time.Millisecond) {
 		t.Fatal("a task that is not stopping is drained")
 	}
+	paused := func(wait time.Duration) string { return fmt.Sprint(here.Paused(t.Context(), "/test", wait)) }
+	if got := paused(50 * time.Millisecond); got != "1 [here there]" {
+		t.Errorf("without a pause: %s", got)
+	}
+	c.Must(&command.PauseRoutes{App: "/test/web", Pause: &model.Pause{Page: "later"}, At: commandtest.Start})
+	for paused(50*time.Millisecond) != "1 []" { // in force, with a request in progress
+	}
 	c.Stop("a")
 	if drained(300 * time.Millisecond) {
 		t.Fatal("drained while another node has a request in progress")
@@ -92,7 +101,14 @@ func TestDrainsWaitForAllProxies(t *testing.T) {
 		t.Errorf("the request was answered with %d", code)
 	}
 
+	if got := paused(time.Minute); got != "0 []" {
+		t.Errorf("after the request: %s", got)
+	}
+
 	serve("old", http.NotFoundHandler())
+	if got := paused(time.Minute); got != "0 [old]" {
+		t.Errorf("with an older version: %s", got)
+	}
 	serve("broken", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusOK)
 		_ = http.NewResponseController(w).Flush()
