@@ -118,7 +118,7 @@ bench-start: ## compare the start of a container, and connections to apps by nam
 	$(ROOT) env "PATH=$$PATH" go test ./sched/runtime/backend -run '^$$' -bench . -benchtime 30x
 
 # The timers of BBR cost more than a proxy does, so large answers are also measured with the default of Linux, CUBIC.
-bench-proxy: ## compare the processor time of the proxy for a request with that of nginx and HAProxy (root)
+bench-proxy: test-deps ## compare the processor time of the proxy for a request with that of nginx and HAProxy (root)
 	@echo "congestion control: $$(cat /proc/sys/net/ipv4/tcp_congestion_control)"
 	go test ./lb -run '^$$' -bench Peers -benchtime 1x
 	@grep -qx cubic /proc/sys/net/ipv4/tcp_congestion_control || { echo "congestion control: cubic" && $(ROOT) env "PATH=$$PATH" unshare --net sh -c \

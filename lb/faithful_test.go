@@ -4,13 +4,21 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
+	"net/textproto"
+	"os"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"time"
 )
 
@@ -22,14 +30,17 @@ type exchanged struct {
 }
 
 // send sends text as it is, and then a second request.
-func send(t *testing.T, addr, text string, heads <-chan string) (got exchanged) {
+func send(t *testing.T, to load, text string, heads <-chan string) (got exchanged) {
 	t.Helper()
-	c, err := net.Dial("tcp", addr)
+	c, err := to.dial()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
 	_ = c.SetDeadline(time.Now().Add(10 * time.Second))
+	for len(heads) > 0 {
+		<-heads
+	}
 	_, _ = io.WriteString(c, text)
 	br := bufio.NewReader(c)
 	resp, err := http.ReadResponse(br, nil)
@@ -49,9 +60,6 @@ func send(t *testing.T, addr, text string, heads <-chan string) (got exchanged) 
 	_, _ = io.WriteString(c, "GET /second HTTP/1.1\r\nHost: app\r\n\r\n")
 	if resp, err = http.ReadResponse(br, nil); err == nil {
 		got.open = resp.StatusCode == 200
-		for len(heads) > 0 {
-			<-heads
-		}
 	}
 	return got
 }
@@ -98,17 +106,117 @@ func TestRequestsAreTakenAsTheRFCSays(t *testing.T) {
 	in := startIngress(t, Server{})
 	b, heads := recorder(t)
 	in.route(t, Options{}, b)
-	others := peers(t, b.Addr)
+	ways, others := in.ways(t), peers(t, b.Addr)
+	std := httptest.NewServer(tunedReverseProxy(b.Addr))
+	defer std.Close()
 	for _, c := range faithful {
-		if got := send(t, in.addr, c.request, heads); !c.want.fits(got, true) {
-			t.Errorf("%s: %+v, want %+v", c.name, got, c.want)
+		for _, way := range ways {
+			if got := send(t, way, c.request, heads); !c.want.fits(got, true) {
+				t.Errorf("%s: %+v: %+v, want %+v", c.name, way, got, c.want)
+			}
 		}
 		for _, p := range others {
-			if got := send(t, p.http, c.request, heads); c.others && !c.want.fits(got, false) {
+			if got := send(t, load{addr: p.http}, c.request, heads); c.others && !c.want.fits(got, false) {
 				t.Errorf("%s: %s: %+v, want %+v", c.name, p.name, got, c.want)
 			}
 		}
+		got := send(t, load{addr: std.Listener.Addr().String()}, c.request, heads)
+		if differs := slices.Contains(notNetHTTP, c.name); c.want.fits(got, false) == differs {
+			t.Errorf("%s: net/http: %+v; we have %+v, and expected a difference: %t", c.name, got, c.want, differs)
+		}
 	}
+}
+
+// notNetHTTP are the requests of faithful with which net/http's ReverseProxy does something else.
+var notNetHTTP = []string{"escapes and reserved characters", "a URL", "neither path nor URL", "a host as path", "a fragment", "length and chunks", "a folded line"}
+
+// ways returns how HTTP/1 clients reach the proxy: at the engine, and by TLS at net/http's server.
+func (in *ingress) ways(t testing.TB) []load {
+	return []load{{addr: in.addr}, {addr: in.listenTLS(t), tls: true}}
+}
+
+// The app gets a target as it came, without scheme and host, or nothing. That does not depend on the way.
+func FuzzTarget(f *testing.F) {
+	for _, seed := range []string{"/a%2Fb|c?x=|%7c", "//a/../b", "/%", "/\xff?%", "app:80", "*", "http://app", "HTTP://app?a/b", "http://u@app/a|b", "ftp://app/a", "/a#b"} {
+		f.Add(seed)
+	}
+	in := startIngress(f, Server{})
+	b, heads := recorder(f)
+	in.route(f, Options{}, b)
+	ways := in.ways(f)
+	authority := regexp.MustCompile(`^(?i:https?)://[^/?]*/?`)
+	f.Fuzz(func(t *testing.T, target string) {
+		if strings.Contains(target, "\n") || len(target) > 4<<10 {
+			return
+		}
+		text := "GET " + target + " HTTP/1.1\r\nHost: app\r\n\r\n"
+		got := send(t, ways[0], text, heads)
+		if other := send(t, ways[1], text, heads); got.line != other.line {
+			t.Fatalf("%q: %+v, by TLS %+v", target, got, other)
+		}
+		want := authority.ReplaceAllLiteralString(target, "/")
+		if got.line != "" && (got.line != "GET "+want+" HTTP/1.1" || want[0] != '/') || got.line == "" && got.status == 200 {
+			t.Fatalf("%q: %+v", target, got)
+		}
+	})
+}
+
+// Malformed chunks are a bad request, which ends its connection and is not complete for the app.
+func FuzzChunkedRequest(f *testing.F) {
+	for _, seed := range []string{"xyz\r\n", "1\r\nab\r\n", "1\r\na\r\n", "1\na\n", "1;a\nb\r\n", "-1\r\n", "1 \r\na\r\n", "ffffffffffffffffff\r\n", "0\r\nno trailer\r\n"} {
+		f.Add(seed)
+	}
+	in := startIngress(f, Server{})
+	b, heads := recorder(f)
+	in.route(f, Options{}, b)
+	ways := in.ways(f)
+	f.Fuzz(func(t *testing.T, chunks string) {
+		text := "POST /a HTTP/1.1\r\nHost: app\r\nTransfer-Encoding: chunked\r\n\r\n" + chunks + "0\r\n\r\n"
+		r, _ := http.ReadRequest(bufio.NewReader(io.MultiReader(strings.NewReader(text), iotest.ErrReader(os.ErrDeadlineExceeded))))
+		if _, err := io.Copy(io.Discard, r.Body); err == nil || errors.Is(err, os.ErrDeadlineExceeded) || strings.Contains(err.Error(), "trailer") || len(chunks) > 2<<10 {
+			return // well-formed, as far as it has come
+		}
+		for _, way := range ways {
+			if got := send(t, way, text, heads); got != (exchanged{status: 400}) {
+				t.Fatalf("%q: %+v: %+v", chunks, way, got)
+			}
+		}
+	})
+}
+
+// However the bytes of a connection arrive, net/http's server gets no request whose end is doubtful.
+func FuzzRequests(f *testing.F) {
+	for i, first := range faithful {
+		f.Add([]byte(faithful[i%6].request+first.request), uint8(i))
+	}
+	f.Fuzz(func(t *testing.T, sent []byte, piece uint8) {
+		var pieces []io.Reader
+		for p := range slices.Chunk(sent, int(piece)+1) {
+			pieces = append(pieces, bytes.NewReader(p))
+		}
+		passed, _ := io.ReadAll(&requests{in: io.MultiReader(pieces...)})
+		if rest, _ := bytes.CutSuffix(passed, []byte("?\n\n")); !bytes.HasPrefix(sent, rest) {
+			t.Fatalf("%q became %q", sent, passed)
+		}
+		left := bytes.NewReader(passed)
+		for br := bufio.NewReader(left); ; {
+			raw := bytes.TrimLeft(passed[len(passed)-left.Len()-br.Buffered():], "\r\n")
+			left.Reset(raw)
+			br.Reset(left)
+			r, err := http.ReadRequest(br)
+			if err != nil || r.ProtoMajor != 1 {
+				return
+			}
+			_, fields, _ := bytes.Cut(raw, []byte("\n"))
+			h, _ := textproto.NewReader(bufio.NewReader(bytes.NewReader(fields))).ReadMIMEHeader()
+			if h["Transfer-Encoding"] != nil && (h["Content-Length"] != nil || r.ProtoMinor == 0) {
+				t.Fatalf("the server gets %q of %q", raw, sent)
+			}
+			if _, err := io.Copy(io.Discard, r.Body); err != nil || h["Upgrade"] != nil { // it closes the connection
+				return
+			}
+		}
+	})
 }
 
 // Some servers want a length with each DELETE, and do not take none for 0.
@@ -130,7 +238,7 @@ func TestLengthZeroArrives(t *testing.T) {
 }
 
 // recorder starts a backend that keeps its connections, and returns the heads that it gets.
-func recorder(t *testing.T) (b Backend, heads <-chan string) {
+func recorder(t testing.TB) (b Backend, heads <-chan string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -169,62 +277,113 @@ func record(c net.Conn, got chan<- string) {
 	}
 }
 
-// A proxy must not collect an answer before it passes it on, however long it will be.
-func TestSlowAnswerOfKnownLengthArrivesInPieces(t *testing.T) {
-	in := startIngress(t, Server{})
-	next := make(chan struct{})
-	b, _ := backend(t, "a", func(w http.ResponseWriter, r *http.Request) {
-		length, _ := strconv.Atoi(r.URL.Path[1:])
-		w.Header().Set("Content-Length", r.URL.Path[1:])
-		_ = http.NewResponseController(w).Flush()
-		for _, piece := range []string{"a", "b", "c", strings.Repeat("d", length-len("abc"))} {
+// slowApp answers with a known length, in pieces of the sizes in the query. It sends each when next says so.
+func slowApp(t testing.TB) (b Backend, next chan<- struct{}) {
+	asked := make(chan struct{})
+	b, _ = backend(t, "a", func(w http.ResponseWriter, r *http.Request) {
+		var sizes []int
+		_ = json.Unmarshal([]byte(r.URL.RawQuery), &sizes)
+		length := 0
+		for _, n := range sizes {
+			length += n
+		}
+		w.Header().Set("Content-Length", strconv.Itoa(length))
+		w.Header().Set("X-Accel-Buffering", "no") // nginx collects answers by default
+		for i, n := range sizes {
+			_ = http.NewResponseController(w).Flush()
 			select {
-			case <-next:
+			case <-asked:
 			case <-r.Context().Done():
 				return
 			}
-			_, _ = io.WriteString(w, piece)
-			_ = http.NewResponseController(w).Flush()
+			_, _ = w.Write(bytes.Repeat([]byte{byte(i)}, n))
 		}
 	})
-	in.route(t, Options{}, b)
-	tls := in.serveTLS(t)
-	for name, c := range map[string]struct {
-		http.RoundTripper
-		url, te string
-	}{"plain": {in.http.Transport, "http://" + in.addr, ""}, "not plain": {in.http.Transport, "http://" + in.addr, "trailers"}, "TLS": {tls, "https://app", ""}} {
-		for _, length := range []int{4, spliceFrom, 3 * spliceFrom} {
-			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-			ask := func() {
-				select {
-				case next <- struct{}{}:
-				case <-ctx.Done():
-				}
-			}
-			r, _ := http.NewRequestWithContext(ctx, "GET", fmt.Sprintf("%s/%d", c.url, length), nil)
-			r.Host = "app"
-			if c.te != "" {
-				r.Header.Set("Te", c.te)
-			}
-			resp, err := c.RoundTrip(r)
-			if err != nil {
-				t.Errorf("%s: %d bytes: %v", name, length, err)
-				cancel()
-				continue
-			}
-			for _, want := range "abc" {
-				ask()
-				one := make([]byte, 1)
-				if _, err := io.ReadFull(resp.Body, one); err != nil || one[0] != byte(want) {
-					t.Errorf("%s: %d bytes: %q, %v", name, length, one, err)
-				}
-			}
-			ask()
-			if n, err := io.Copy(io.Discard, resp.Body); n != int64(length-len("abc")) || err != nil {
-				t.Errorf("%s: %d bytes: %d at last, %v", name, length, n, err)
-			}
-			resp.Body.Close()
-			cancel()
+	return b, asked
+}
+
+// readInPieces asks slowApp for the next piece only when it has got the one before.
+func readInPieces(from load, next chan<- struct{}, sizes []int, patience time.Duration) error {
+	c, err := from.dial()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	_ = c.SetDeadline(time.Now().Add(patience))
+	query, _ := json.Marshal(sizes)
+	fmt.Fprintf(c, "GET /?%s HTTP/1.1\r\nHost: app\r\n%s\r\n", query, from.fields)
+	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
+	if err != nil {
+		return err
+	}
+	for i, n := range sizes {
+		select {
+		case next <- struct{}{}:
+		case <-time.After(patience):
+			return fmt.Errorf("the app does not wait for piece %d", i)
 		}
+		got := make([]byte, n)
+		if _, err := io.ReadFull(resp.Body, got); err != nil || bytes.Count(got, []byte{byte(i)}) != n {
+			return fmt.Errorf("piece %d is not as it was sent: %v", i, err)
+		}
+	}
+	return nil
+}
+
+// A proxy must not collect an answer before it passes it on, however long it will be.
+func FuzzSlowAnswer(f *testing.F) {
+	for _, last := range []uint32{1, spliceFrom - 3, 3 * spliceFrom} {
+		f.Add(uint32(0), uint32(0), uint32(0), last-1)
+		f.Add(last, uint32(0), last, uint32(0))
+	}
+	in := startIngress(f, Server{})
+	b, next := slowApp(f)
+	in.route(f, Options{}, b)
+	ways := append(in.ways(f), load{addr: in.addr, fields: "Te: trailers\r\n"}) // handed over
+	f.Fuzz(func(t *testing.T, a, b, c, d uint32) {
+		var sizes []int
+		for _, n := range []uint32{a, b, c, d} {
+			sizes = append(sizes, int(n%(2<<20))+1)
+		}
+		for _, way := range ways {
+			if err := readInPieces(way, next, sizes, 20*time.Second); err != nil {
+				t.Fatalf("%v: %+v: %v", sizes, way, err)
+			}
+		}
+	})
+}
+
+// So it is by HTTP/2, and with nginx and HAProxy. net/http's ReverseProxy waits until its buffer is full.
+func TestSlowAnswerOfKnownLengthArrivesInPieces(t *testing.T) {
+	in := startIngress(t, Server{})
+	b, next := slowApp(t)
+	in.route(t, Options{}, b)
+	h2, others := in.serveTLS(t), peers(t, b.Addr)
+	for _, length := range []int{4, spliceFrom, 3 * spliceFrom} {
+		sizes := []int{1, 1, 1, length - 3}
+		for _, p := range others {
+			if err := readInPieces(load{addr: p.http}, next, sizes, 20*time.Second); err != nil {
+				t.Errorf("%s: %d bytes: %v", p.name, length, err)
+			}
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		r, _ := http.NewRequestWithContext(ctx, "GET", fmt.Sprintf("https://app/?[1,1,1,%d]", sizes[3]), nil)
+		resp, err := h2.RoundTrip(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		for _, n := range sizes {
+			next <- struct{}{}
+			if _, err := io.ReadFull(resp.Body, make([]byte, n)); err != nil || resp.ProtoMajor != 2 {
+				t.Fatalf("%s: %d bytes: %v", resp.Proto, length, err)
+			}
+		}
+	}
+	std := httptest.NewServer(tunedReverseProxy(b.Addr))
+	defer std.Close()
+	if readInPieces(load{addr: std.Listener.Addr().String()}, next, []int{1, 1}, 300*time.Millisecond) == nil {
+		t.Error("net/http does not collect answers any more")
 	}
 }

@@ -30,18 +30,20 @@ func BenchmarkPeers(b *testing.B) {
 	http := func(p peer) string { return p.http }
 	https := func(p peer) string { return p.https }
 	tcp := func(p peer) string { return p.tcp }
+	web := goals{"x-nginx": 0.8, "x-haproxy": 0.85, "p99-x-nginx": 1, "p99-x-haproxy": 1}
 	for _, l := range []struct {
 		name     string
 		size     int
 		addr     func(peer) string
 		tls, new bool // by TLS; each request on a new connection
+		goals    goals
 	}{
-		{name: "http/128B", size: 128, addr: http},
-		{name: "http/16KiB", size: 16 << 10, addr: http},
-		{name: "http/1MiB", size: 1 << 20, addr: http},
-		{name: "tcp/128B", size: 128, addr: tcp},
-		{name: "tcp/16KiB", size: 16 << 10, addr: tcp},
-		{name: "tcp/1MiB", size: 1 << 20, addr: tcp},
+		{name: "http/128B", size: 128, addr: http, goals: web},
+		{name: "http/16KiB", size: 16 << 10, addr: http, goals: web},
+		{name: "http/1MiB", size: 1 << 20, addr: http, goals: web},
+		{name: "tcp/128B", size: 128, addr: tcp, goals: goals{"x-haproxy": 0.65}},
+		{name: "tcp/16KiB", size: 16 << 10, addr: tcp, goals: goals{"x-haproxy": 0.9}},
+		{name: "tcp/1MiB", size: 1 << 20, addr: tcp, goals: goals{"x-haproxy": 0.65}},
 		{name: "tcp/connections", size: 128, addr: tcp, new: true},
 		{name: "https/128B", size: 128, addr: https, tls: true},
 		{name: "https/16KiB", size: 16 << 10, addr: https, tls: true},
@@ -63,15 +65,28 @@ func BenchmarkPeers(b *testing.B) {
 				b.ReportMetric(median(cpu[p.name]), p.name+"-us/op")
 				b.ReportMetric(median(late[p.name]), p.name+"-p99-ms")
 				if p.name != all[0].name {
-					ratios := slices.Clone(cpu[all[0].name])
-					for round, theirs := range cpu[p.name] {
-						ratios[round] /= theirs
-					}
-					b.ReportMetric(median(ratios), "x-"+p.name)
+					l.goals.report(b, "x-"+p.name, cpu[all[0].name], cpu[p.name])
+					l.goals.report(b, "p99-x-"+p.name, late[all[0].name], late[p.name])
 				}
 			}
 			b.ReportMetric(0, "ns/op")
 		})
+	}
+}
+
+// goals are the highest ratios that are wanted, by the name of their metric.
+type goals map[string]float64
+
+// report reports the median of the ratios of all rounds, and whether it meets its goal.
+func (g goals) report(b *testing.B, metric string, ours, theirs []float64) {
+	ratios := slices.Clone(ours)
+	for round := range ratios {
+		ratios[round] /= theirs[round]
+	}
+	got := median(ratios)
+	b.ReportMetric(got, metric)
+	if goal, ok := g[metric]; ok {
+		b.Logf("%-13s %.2f, goal %.2f: %s", metric, got, goal, map[bool]string{true: "met", false: "MISSED"}[got <= goal])
 	}
 }
 
@@ -164,8 +179,9 @@ func answers(b *testing.B, size int) string {
 // load is what the clients of a proxy do.
 type load struct {
 	addr     string
-	size     int  // of the answers
-	tls, new bool // by TLS; each request on a new connection
+	size     int    // of the answers
+	tls, new bool   // by TLS; each request on a new connection
+	fields   string // of the head, besides the usual ones
 }
 
 // measure has clients load p for a while. It returns the processor time per request, in

@@ -41,6 +41,18 @@ func selfSigned(t testing.TB, name string) *tls.Certificate {
 // whatever the URL says. It speaks HTTP/2.
 func (in *ingress) serveTLS(t *testing.T) *http.Transport {
 	t.Helper()
+	addr := in.listenTLS(t)
+	tr := &http.Transport{
+		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: true,
+		DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("tcp", addr) },
+	}
+	t.Cleanup(tr.CloseIdleConnections)
+	return tr
+}
+
+// listenTLS returns the address of a port for TLS.
+func (in *ingress) listenTLS(t testing.TB) string {
+	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -55,16 +67,11 @@ func (in *ingress) serveTLS(t *testing.T) *http.Transport {
 			t.Error(err)
 		}
 	})
-	tr := &http.Transport{
-		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: true,
-		DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("tcp", l.Addr().String()) },
-	}
 	t.Cleanup(func() {
-		tr.CloseIdleConnections()
 		cancel()
 		wg.Wait()
 	})
-	return tr
+	return l.Addr().String()
 }
 
 func TestTLSChoosesCertificateAndProtocol(t *testing.T) {
