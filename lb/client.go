@@ -20,7 +20,8 @@ type client struct {
 	epoll.Socket
 	w    *worker
 	addr netip.AddrPort
-	from string // addr, for the log
+	from string     // addr, for the log
+	to   netip.Addr // the local address, once atMoved has needed it
 
 	phase phase
 	buf   []byte // of the worker, while there is something in it
@@ -195,7 +196,7 @@ func (c *client) expect() {
 func (c *client) choose() bool {
 	p := c.w.e.proxy
 	raw, path, ok := c.route()
-	if !ok || !c.w.e.direct() {
+	if !ok || !c.w.e.direct() || c.atMoved() {
 		return false
 	}
 	c.tell()
@@ -223,6 +224,18 @@ func (c *client) choose() bool {
 		c.access = Access{Path: strings.Clone(path), Route: route.name, Service: route.Service}
 	}
 	return true
+}
+
+// atMoved reports whether the client is connected to the address of Server.Moved.
+func (c *client) atMoved() bool {
+	moved := c.w.e.moved()
+	if !moved.IsValid() {
+		return false
+	}
+	if !c.to.IsValid() {
+		c.to = c.Local()
+	}
+	return c.to == moved
 }
 
 // tell prepares the fields about the visitor, which are mostly those of the last request.

@@ -25,6 +25,7 @@ type engine struct {
 	proxy    *Proxy
 	service  string // of a TCP port; empty: requests say where they go
 	direct   func() bool
+	moved    func() netip.Addr
 	patience time.Duration // for a complete request head
 	crowded  int           // the load from which on a worker gives clients away
 	slots    chan struct{} // one for each connection, also after a handover

@@ -2,11 +2,14 @@ package lb
 
 import (
 	"context"
+	"crypto/tls"
 	"net"
 	"net/http"
 	"os"
 	"sync"
 	"time"
+
+	"github.com/pires/go-proxyproto"
 )
 
 // handover is a connection that the engine gives to net/http's server.
@@ -23,35 +26,44 @@ type begun struct {
 	start   time.Time
 }
 
-type begunKey struct{}
+type slotKey struct{}
 
-// slotOf returns the connection below those that net/http's server sees, if it came
-// from the engine.
+// slotOf returns the connection below those that net/http's server sees, if it is
+// one of TCP.
 func slotOf(c net.Conn) *slotConn {
 	if s, ok := c.(*stream); ok {
 		c = s.Conn
+	}
+	if t, ok := c.(*tls.Conn); ok {
+		c = t.NetConn()
+	}
+	if p, ok := c.(*proxyproto.Conn); ok {
+		c = p.Raw()
 	}
 	s, _ := c.(*slotConn)
 	return s
 }
 
-// withBegun lets the first request of a connection know what was tried.
-func withBegun(ctx context.Context, c net.Conn) context.Context {
-	if s := slotOf(c); s != nil && s.begun != nil {
-		return context.WithValue(ctx, begunKey{}, s)
-	}
-	return ctx
+// withSlot lets requests know their connection.
+func withSlot(ctx context.Context, c net.Conn) context.Context {
+	return context.WithValue(ctx, slotKey{}, slotOf(c))
+}
+
+func slotIn(ctx context.Context) *slotConn {
+	s, _ := ctx.Value(slotKey{}).(*slotConn)
+	return s
 }
 
 // forgetBegun is called after each request.
 func forgetBegun(c net.Conn, state http.ConnState) {
-	if s := slotOf(c); s != nil && state == http.StateIdle {
+	if s := slotOf(c); s != nil && state == http.StateIdle && s.begun != nil { // requests of HTTP/2 read it meanwhile
 		s.begun = nil
 	}
 }
 
+// begunIn tells the first request of a connection what was tried.
 func begunIn(ctx context.Context) *begun {
-	if s, ok := ctx.Value(begunKey{}).(*slotConn); ok {
+	if s := slotIn(ctx); s != nil {
 		return s.begun
 	}
 	return nil

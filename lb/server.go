@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"sync"
 	"time"
 
@@ -36,6 +37,10 @@ type Server struct {
 	// Direct reports whether plain requests may go to Proxy without Handler at the moment,
 	// which is much cheaper; nil is never.
 	Direct func() bool
+	// Moved returns an address that another machine has taken over, or the zero Addr. Clients
+	// that are connected to it are asked to connect again. It is called for each request;
+	// may be nil.
+	Moved func() netip.Addr
 	// GetCertificate chooses by SNI; needed for TLS.
 	GetCertificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
 	Log            *slog.Logger // connection errors, at debug level; nil is slog.Default
@@ -56,7 +61,7 @@ func (s *Server) Run(ctx context.Context) error {
 		servers = append(servers, srv)
 		l := net.Listener(limited)
 		if s.Direct != nil && s.Proxy != nil {
-			e = &engine{proxy: s.Proxy, direct: s.Direct, patience: cmp.Or(s.headerTimeout, headerTimeout), crowded: cmp.Or(s.crowded, crowded)}
+			e = &engine{proxy: s.Proxy, direct: s.Direct, moved: s.moved, patience: cmp.Or(s.headerTimeout, headerTimeout), crowded: cmp.Or(s.crowded, crowded)}
 			if e = e.start(limited, maxWorkers); e != nil {
 				l = e
 			}
@@ -95,6 +100,20 @@ func (s *Server) Run(ctx context.Context) error {
 	return err
 }
 
+func (s *Server) moved() netip.Addr {
+	if s.Moved == nil {
+		return netip.Addr{}
+	}
+	return s.Moved()
+}
+
+func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
+	if moved := s.moved(); moved.IsValid() && slotIn(r.Context()).local() == moved {
+		w.Header().Set("Connection", "close") // in HTTP/2 it becomes GOAWAY
+	}
+	s.Handler.ServeHTTP(w, r)
+}
+
 func (s *Server) server() *http.Server {
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
@@ -104,14 +123,14 @@ func (s *Server) server() *http.Server {
 		log = slog.Default()
 	}
 	return &http.Server{
-		Handler:           s.Handler,
+		Handler:           http.HandlerFunc(s.serve),
 		ReadHeaderTimeout: cmp.Or(s.headerTimeout, headerTimeout),
 		IdleTimeout:       clientIdle,
 		MaxHeaderBytes:    maxHeaderBytes,
 		Protocols:         &protocols,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		HTTP2:             &http.HTTP2Config{MaxReadFrameSize: maxFrame},
-		ConnContext:       withBegun,
+		ConnContext:       withSlot,
 		ConnState:         forgetBegun,
 	}
 }
@@ -179,6 +198,16 @@ type slotConn struct {
 	free  func()
 	early []byte // what the engine has read
 	begun *begun
+}
+
+// local returns the address of this machine that the peer is connected to, whatever a
+// PROXY header says. c may be nil.
+func (c *slotConn) local() netip.Addr {
+	if c == nil {
+		return netip.Addr{}
+	}
+	addr, _ := c.LocalAddr().(*net.TCPAddr)
+	return addr.AddrPort().Addr().Unmap()
 }
 
 func (c *slotConn) Read(p []byte) (int, error) {

@@ -131,6 +131,17 @@ func (s *Socket) Info() (*unix.TCPInfo, error) {
 	return unix.GetsockoptTCPInfo(s.fd, unix.IPPROTO_TCP, unix.TCP_INFO)
 }
 
+// Local returns the address of this end, the zero Addr after an error.
+func (s *Socket) Local() netip.Addr {
+	switch a, _ := unix.Getsockname(s.fd); a := a.(type) {
+	case *unix.SockaddrInet4:
+		return netip.AddrFrom4(a.Addr)
+	case *unix.SockaddrInet6:
+		return netip.AddrFrom16(a.Addr).Unmap()
+	}
+	return netip.Addr{}
+}
+
 // Detach takes the descriptor off the loop and returns it to the caller.
 func (s *Socket) Detach() int {
 	_ = unix.EpollCtl(s.loop.fd, unix.EPOLL_CTL_DEL, s.fd, nil) // it is there

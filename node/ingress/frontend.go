@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -26,9 +27,9 @@ type Candidate interface {
 	Elect(ctx context.Context) error
 	// Holds reports whether this node has held the address for at least a while.
 	Holds(atLeast time.Duration) bool
-	// Lingers reports whether another node has the address now, while this one still
-	// serves the connections that it accepted.
-	Lingers() bool
+	// Moved returns the address if another node has it now, while this one still serves the
+	// connections that it accepted. Else it returns the zero Addr.
+	Moved() netip.Addr
 	// Linger makes that possible after Elect has returned, until ctx ends.
 	Linger(ctx context.Context)
 }
@@ -92,7 +93,7 @@ func (f *Frontend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	f.ready.Store(true)
-	if f.draining.Load() || f.VIP.Lingers() {
+	if f.draining.Load() {
 		w.Header().Set("Connection", "close") // in HTTP/2 it becomes GOAWAY
 	}
 	f.Proxy.ServeHTTP(w, r)
@@ -100,7 +101,7 @@ func (f *Frontend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // direct reports whether ServeHTTP would only forward requests that are no challenges.
 func (f *Frontend) direct() bool {
-	return f.ready.Load() && !f.draining.Load() && !f.VIP.Lingers()
+	return f.ready.Load() && !f.draining.Load()
 }
 
 // Redirects reports whether visitors of a host should use https.
@@ -113,7 +114,7 @@ func (f *Frontend) serveTLS(ctx context.Context, ln net.Listener) error {
 	ends := sync.OnceFunc(func() { f.secure.Add(-1) }) // at once when ctx ends, although requests in flight continue
 	defer ends()
 	defer context.AfterFunc(ctx, ends)()
-	return (&lb.Server{Handler: f, Proxy: f.Proxy, TLS: ln, GetCertificate: f.Certs.GetCertificate, Log: f.Log}).Run(ctx)
+	return (&lb.Server{Handler: f, Proxy: f.Proxy, TLS: ln, Moved: f.VIP.Moved, GetCertificate: f.Certs.GetCertificate, Log: f.Log}).Run(ctx)
 }
 
 // Serves reports whether visitors get answers. Port 80 may be open without that, if the
@@ -170,7 +171,7 @@ func (f *Frontend) Run(ctx context.Context) error {
 }
 
 func (f *Frontend) serve(ctx context.Context, ln net.Listener) error {
-	server := &lb.Server{Handler: f, Proxy: f.Proxy, HTTP: ln, Direct: f.direct, Log: f.Log}
+	server := &lb.Server{Handler: f, Proxy: f.Proxy, HTTP: ln, Direct: f.direct, Moved: f.VIP.Moved, Log: f.Log}
 	if f.Certs != nil && !f.NoHTTPS {
 		f.Ports.HTTPS = f.serveTLS
 	}
@@ -217,7 +218,7 @@ func (f *Frontend) serve(ctx context.Context, ln net.Listener) error {
 		switch {
 		case another:
 			sleep.For(both, idleTime)
-		case f.VIP.Lingers():
+		case f.VIP.Moved().IsValid():
 			sleep.For(both, lateTime)
 		}
 		return nil

@@ -1,6 +1,7 @@
 package ingress
 
 import (
+	"bufio"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -17,6 +18,7 @@ import (
 	"net/netip"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -29,7 +31,7 @@ type noVIP struct{}
 
 func (noVIP) Elect(ctx context.Context) error { <-ctx.Done(); return nil }
 func (noVIP) Holds(time.Duration) bool        { return false }
-func (noVIP) Lingers() bool                   { return false }
+func (noVIP) Moved() netip.Addr               { return netip.Addr{} }
 func (noVIP) Linger(context.Context)          {}
 
 // certs has one certificate for all hosts. Browsers trust it for shop.example.com.
@@ -235,19 +237,98 @@ func TestFirstConnectionsOfTrustedProxies(t *testing.T) {
 // movedVIP is for a node that has lost the virtual address, but serves its connections.
 type movedVIP struct{ noVIP }
 
-func (movedVIP) Lingers() bool { return true }
+func (movedVIP) Moved() netip.Addr { return netip.MustParseAddr("127.0.0.9") }
 
-func TestClientsFollowTheVirtualAddress(t *testing.T) {
-	for _, c := range []struct {
-		vip  Candidate
-		want string
-	}{{noVIP{}, ""}, {movedVIP{}, "close"}} {
-		front := &Frontend{Proxy: lb.New(lb.Config{}), VIP: c.vip, Ready: func(context.Context) error { return nil }}
-		w := httptest.NewRecorder()
-		front.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
-		if got := w.Header().Get("Connection"); got != c.want {
-			t.Errorf("%T: Connection: %q", c.vip, got)
+// visited is a frontend with one app, which has all routes and a public TCP port.
+type visited struct {
+	http, https, tcp int // its ports
+	front            *Frontend
+	handled          atomic.Int32 // requests that the engine has left to net/http
+	stop             func()
+	ended            chan struct{}
+}
+
+func visit(t *testing.T, vip Candidate, app http.HandlerFunc) *visited {
+	t.Helper()
+	backend := httptest.NewServer(app)
+	t.Cleanup(backend.Close)
+	web80, tls443, public := listen(t), listen(t), listen(t)
+	number := func(l net.Listener) int { return l.Addr().(*net.TCPAddr).Port }
+	v := &visited{http: number(web80), https: number(tls443), tcp: number(public), ended: make(chan struct{})}
+	tls443.Close()
+	public.Close()
+	was := https
+	https.number = v.https
+	c, quiet, own := newCluster(), slog.New(slog.DiscardHandler), web("/test/own")
+	own.Ports[0].Public = v.tcp
+	c.Deploy(own)
+	service := lb.Service{Name: "/test/own", Backends: []lb.Backend{{ID: "a", Addr: backend.Listener.Addr().String()}}}
+	table, err := lb.NewTable([]lb.Route{{Host: "*", Service: service.Name}}, []lb.Service{service})
+	if err != nil {
+		t.Fatal(err)
+	}
+	proxy := lb.New(lb.Config{Log: quiet})
+	proxy.Swap(table)
+	opened := make(chan string, 100)
+	v.front = &Frontend{Proxy: proxy, VIP: vip, Certs: newCerts(t), Log: quiet,
+		Ports: &PublicPorts{Store: c.Store, Sockets: &lb.Sockets{}, Proxy: proxy, Log: quiet, Known: func(context.Context) {}, Report: func(_, why, _ string) { opened <- why }},
+		Ready: func(context.Context) error { v.handled.Add(1); return nil }}
+	var ctx context.Context
+	ctx, v.stop = context.WithCancel(t.Context())
+	go func() {
+		defer close(v.ended)
+		if err := v.front.serve(ctx, web80); err != nil {
+			t.Error(err)
 		}
+	}()
+	t.Cleanup(func() { v.stop(); <-v.ended; https = was })
+	if why := <-opened + <-opened; why != "" {
+		t.Fatal(why)
+	}
+	return v
+}
+
+// dial connects to one of the ports, and sends a PROXY header, which may be empty, and a request.
+func (v *visited) dial(t *testing.T, host string, port int, header, text string) (net.Conn, *http.Response) {
+	t.Helper()
+	c, err := net.Dial("tcp", fmt.Sprint(host, ":", port))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+	_ = c.SetDeadline(time.Now().Add(time.Minute))
+	_, _ = io.WriteString(c, header)
+	if port == v.https {
+		c = tls.Client(c, &tls.Config{InsecureSkipVerify: true})
+	}
+	_, _ = io.WriteString(c, text)
+	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c, resp
+}
+
+// Visitors of the node's own address have no reason to connect again.
+func TestClientsFollowTheVirtualAddress(t *testing.T) {
+	const get = "GET / HTTP/1.1\r\nHost: app\r\n\r\n"
+	v := visit(t, movedVIP{}, func(http.ResponseWriter, *http.Request) {})
+	for _, header := range []string{"", "PROXY TCP4 192.0.2.1 192.0.2.2 1234 80\r\n"} {
+		if header != "" {
+			v.front.Proxy.Trust([]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")})
+		}
+		for _, port := range []int{v.http, v.https} {
+			for host, closes := range map[string]bool{"127.0.0.9": true, "127.0.0.1": false} {
+				if _, resp := v.dial(t, host, port, header, get); resp.StatusCode != http.StatusOK || resp.Close != closes {
+					t.Errorf("%s, by TLS %v, %q: %s, closes: %v", host, port == v.https, header, resp.Status, resp.Close)
+				}
+			}
+		}
+	}
+	v.front.Proxy.Trust(nil)
+	before := v.handled.Load()
+	if v.dial(t, "127.0.0.1", v.http, "", get); v.handled.Load() != before {
+		t.Error("the engine does not serve the node's own address")
 	}
 }
 

@@ -325,15 +325,15 @@ func (c *Candidate) Holds(atLeast time.Duration) bool {
 	return st.Phase == vip.Active && time.Since(st.Since) >= atLeast
 }
 
-// Lingers reports whether another node has the VIP now, while this one still serves the
-// connections that it accepted.
-func (c *Candidate) Lingers() bool {
+// Moved returns the VIP if another node has it now, while this one still serves the
+// connections that it accepted. Else it returns the zero Addr.
+func (c *Candidate) Moved() netip.Addr {
 	for _, r := range []*router{c.own.Load(), c.standby.Load()} {
 		if r != nil && r.Lingers() {
-			return true
+			return r.addr
 		}
 	}
-	return false
+	return netip.Addr{}
 }
 
 // Linger makes that possible after Elect has returned, until ctx ends.
