@@ -161,7 +161,7 @@ func serveTCP(t *testing.T, s *TCPServer) netip.AddrPort {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.Listener, s.Drain = l, time.Millisecond
+	s.Listener, s.drain = l, time.Millisecond
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {

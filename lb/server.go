@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"appliance/raft/shortage"
+	"appliance/raft/sleep"
 )
 
 // Limits on clients.
@@ -23,7 +24,8 @@ const (
 	clientIdle     = 75 * time.Second // as nginx; above any upstream's idle limit
 	clientUnacked  = time.Minute      // after this without an acknowledgement the client counts as gone
 	maxConns       = 20000            // per listener; file descriptors are two per connection
-	drainLimit     = 15 * time.Second // limit for requests in flight at shutdown, for which the node has 20 s in all
+	drainLimit     = 15 * time.Second // limit for requests and connections at shutdown
+	drainPoll      = 20 * time.Millisecond
 	acceptPause    = 50 * time.Millisecond
 )
 
@@ -50,15 +52,16 @@ type Server struct {
 }
 
 // Run serves until ctx ends, then stops accepting connections and waits for
-// requests in flight. It returns the error of a listener that failed.
+// requests in flight and upgraded connections. It returns the error of a listener that failed.
 func (s *Server) Run(ctx context.Context) error {
 	var servers []*http.Server
+	var ports []*limited // of the servers
 	fail := make(chan error, 2)
 	var wg sync.WaitGroup
 	var e *engine
 	if s.HTTP != nil {
 		srv, limited := s.server(), limit(s.HTTP, s.Proxy)
-		servers = append(servers, srv)
+		servers, ports = append(servers, srv), append(ports, limited)
 		l := net.Listener(limited)
 		if s.Direct != nil && s.Proxy != nil {
 			e = &engine{proxy: s.Proxy, direct: s.Direct, moved: s.moved, patience: cmp.Or(s.headerTimeout, headerTimeout), crowded: cmp.Or(s.crowded, crowded)}
@@ -69,11 +72,11 @@ func (s *Server) Run(ctx context.Context) error {
 		wg.Go(func() { fail <- srv.Serve(streams{l}) })
 	}
 	if s.TLS != nil {
-		srv := s.server()
-		servers = append(servers, srv)
+		srv, limited := s.server(), limit(s.TLS, s.Proxy)
+		servers, ports = append(servers, srv), append(ports, limited)
 		srv.BaseContext = func(net.Listener) context.Context { return context.WithValue(context.Background(), overTLS{}, true) }
 		c := &tls.Config{GetCertificate: s.GetCertificate, MinVersion: tls.VersionTLS12, NextProtos: protocolsTLS}
-		wg.Go(func() { fail <- srv.Serve(streams{tls.NewListener(limit(s.TLS, s.Proxy), c)}) })
+		wg.Go(func() { fail <- srv.Serve(streams{tls.NewListener(limited, c)}) })
 	}
 	var err error
 	select {
@@ -90,6 +93,9 @@ func (s *Server) Run(ctx context.Context) error {
 			}
 			if srv.Shutdown(stop) != nil {
 				srv.Close()
+			}
+			for len(ports[i].slots) > 0 && stop.Err() == nil { // Shutdown does not know upgraded connections
+				sleep.For(stop, drainPoll)
 			}
 		})
 	}

@@ -88,13 +88,13 @@ type TCPServer struct {
 	Proxy    *Proxy
 	Listener net.Listener // closed by Run
 	Service  string
-	Drain    time.Duration // 0 is drainLimit; see also Proxy.Linger
 
-	crowded int // for tests; 0 is crowded
+	drain   time.Duration // for tests; 0 is drainLimit
+	crowded int           // for tests; 0 is crowded
 }
 
-// Run serves until ctx ends, then waits up to Drain for connections to end and
-// closes the rest.
+// Run serves until ctx ends, then waits for connections to end, as long as Server does,
+// and closes the rest.
 func (s *TCPServer) Run(ctx context.Context) error {
 	cut, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
@@ -122,7 +122,7 @@ func (s *TCPServer) Run(ctx context.Context) error {
 		err = fmt.Errorf("accept for service %s: %w", s.Service, err)
 	case <-ctx.Done():
 	}
-	grace := time.AfterFunc(s.Proxy.patience(cmp.Or(s.Drain, drainLimit)), cancel)
+	grace := time.AfterFunc(s.Proxy.patience(cmp.Or(s.drain, drainLimit)), cancel)
 	defer grace.Stop()
 	if e != nil {
 		e.drain(cut) // it may still hand connections over

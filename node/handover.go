@@ -295,9 +295,6 @@ func (n *Node) linger(limit context.Context) {
 	case <-n.visitors.ended:
 	case <-limit.Done():
 	}
-	for n.proxy.Visitors() > 0 && limit.Err() == nil { // upgraded connections
-		sleep.For(limit, 100*time.Millisecond)
-	}
 	n.log.Info("this process ends: another one has taken over", "cut", n.proxy.Visitors())
 }
 

@@ -13,8 +13,8 @@ import (
 
 const (
 	// stopGrace limits an orderly stop: a part that waits for a disk or a peer must not
-	// delay systemd.
-	stopGrace = 20 * time.Second
+	// delay systemd. Visitors have 15 s, after volumes and the VIP were handed over.
+	stopGrace = 25 * time.Second
 	// hungGrace limits the stop because of a disk that hangs. Until the process has ended,
 	// the others see open connections.
 	hungGrace = 500 * time.Millisecond

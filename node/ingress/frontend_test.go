@@ -332,6 +332,42 @@ func TestClientsFollowTheVirtualAddress(t *testing.T) {
 	}
 }
 
+// A stop gives upgraded connections and those to public ports as long as requests.
+func TestStopWaitsForAllConnections(t *testing.T) {
+	for _, kind := range []string{"http", "https", "tcp"} {
+		t.Run(kind, func(t *testing.T) {
+			v := visit(t, noVIP{}, func(w http.ResponseWriter, _ *http.Request) {
+				c, _, err := http.NewResponseController(w).Hijack()
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				defer c.Close()
+				_, _ = io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+				_, _ = io.Copy(c, c)
+			})
+			port := map[string]int{"http": v.http, "https": v.https, "tcp": v.tcp}[kind]
+			c, _ := v.dial(t, "127.0.0.1", port, "", "GET / HTTP/1.1\r\nHost: app\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+			v.stop()
+			select {
+			case <-v.ended:
+				t.Fatal("it has ended, and with it the process would")
+			case <-time.After(3 * time.Second):
+			}
+			_, _ = io.WriteString(c, "x")
+			if _, err := c.Read(make([]byte, 1)); err != nil {
+				t.Error(err)
+			}
+			c.Close()
+			select {
+			case <-v.ended:
+			case <-time.After(5 * time.Second):
+				t.Error("it waits without a connection")
+			}
+		})
+	}
+}
+
 // An open port is not enough: the process must answer, and no app may get that request.
 func TestFrontendAsksItself(t *testing.T) {
 	srv := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("an app got the request") }))

@@ -16,14 +16,8 @@ import (
 	"appliance/raft/state"
 )
 
-const (
-	// publicPortsEvery is how often a port that another program uses is tried
-	// again.
-	publicPortsEvery = 5 * time.Second
-	// publicDrain is how long connections to public ports may continue when the
-	// node stops. Few end by themselves.
-	publicDrain = 2 * time.Second
-)
+// publicPortsEvery is how often a port that another program uses is tried again.
+const publicPortsEvery = 5 * time.Second
 
 // publicPort is a port that an app opens to visitors.
 type publicPort struct {
@@ -161,7 +155,7 @@ func (srv *PublicPorts) open(ctx context.Context, p publicPort, service string, 
 		if err != nil {
 			return publicServer{}, err
 		}
-		port, run = l, (&lb.TCPServer{Proxy: srv.Proxy, Listener: l, Service: service, Drain: publicDrain}).Run
+		port, run = l, (&lb.TCPServer{Proxy: srv.Proxy, Listener: l, Service: service}).Run
 		if service == routed {
 			run = func(ctx context.Context) error { return srv.HTTPS(ctx, l) }
 		}

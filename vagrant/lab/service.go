@@ -16,8 +16,8 @@ const (
 	// restartWait is the pause before a restart, as RestartSec=1 in the systemd
 	// unit of real machines.
 	restartWait = time.Second
-	// stopGrace is the time between SIGTERM and SIGKILL.
-	stopGrace = 15 * time.Second
+	// stopGrace is the time between SIGTERM and SIGKILL. It is longer than a node takes.
+	stopGrace = 30 * time.Second
 	// maxLog is the size in bytes above which a restart empties the log: a service
 	// that crashes for days must not fill the host's disk.
 	maxLog = 64 << 20
