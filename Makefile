@@ -17,7 +17,7 @@ BENCH_DEPS := $(if $(shell command -v npm),,npm) php-cli
 TEST_TOOLS := github.com/versity/versitygw/cmd/versitygw@v1.8.0
 TOOLS      := $(CURDIR)/bin/tools
 
-.PHONY: help deps test-deps build build-skewed quick test e2e labs vet fmt lint fuzz sim simulated chaos chaos-long vm-test bench bench-start bench-proxy bench-vip bench-volumes demo demo-down clean
+.PHONY: help deps test-deps build build-skewed quick test e2e labs vet fmt lint fuzz sim simulated chaos chaos-long vm-binaries vm-test bench bench-kernel bench-start bench-proxy bench-vip bench-volumes demo demo-down clean
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -134,13 +134,20 @@ bench-vip: ## compare how long the virtual address is away with keepalived, and 
 
 VM_DEPS := qemu-system-x86 qemu-utils debootstrap e2fsprogs openssh-client iproute2
 
-vm-test: build ## boot Debian in virtual machines: systemd, provisioning, backups at fixed times, the kernel's NFS client (root; 20 minutes)
+vm-binaries: build
 	$(call install,$(VM_DEPS))
 	@mkdir -p bin/vm
 	CGO_ENABLED=0 go test -c -trimpath -o bin/vm/mount.test ./nfs/mount
 	$(STATIC) -o bin/vm/hammer ./vagrant/vm/hammer
 	$(STATIC) -o bin/vm-test ./vagrant/vm
-	$(ROOT) bin/vm-test bin/vm-disks
+
+vm-test: vm-binaries ## boot Debian in virtual machines: systemd, provisioning, backups at fixed times, the kernel's NFS client (root; 20 minutes)
+	$(ROOT) bin/vm-test test bin/vm-disks
+
+bench-kernel: vm-binaries ## compare a volume with NFS-Ganesha, both mounted by the kernel of a virtual machine (root)
+	$(call install,$(BENCH_DEPS))
+	cd bin/vm && npm pack --silent lodash@4.17.21
+	$(ROOT) bin/vm-test bench bin/vm-bench-disks
 
 demo: build bin/pebble ## show the product in a lab on this machine (root); the lab stays up
 	$(ROOT) bin/appliance lab demo

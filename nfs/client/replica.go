@@ -51,6 +51,15 @@ func (d *delegation) setattr(by Caller, fh []byte, set proto.SetAttr) (proto.Att
 	return d.attr(a), err
 }
 
+// allocate reserves no disk space: a volume is delegated only while there is plenty.
+func (d *delegation) allocate(by Caller, f *File, size uint64) error {
+	a, err := d.getattr(f.fh)
+	if err == nil && a.Size < size {
+		_, err = d.setattr(by, f.fh, proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: size})
+	}
+	return err
+}
+
 func (d *delegation) lookup(dir []byte, name string) (proto.Attr, error) {
 	a, _, err := d.tree.Lookup(inode(dir), name)
 	return d.attr(a), err

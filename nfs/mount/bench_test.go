@@ -229,7 +229,7 @@ var measures = []measure{
 var programs = []struct{ name, prepare, run string }{
 	{"git-status", `git init -q && mkdir $(seq 50) && for i in $(seq 2000); do echo $i > $((i % 50 + 1))/$i; done
 		git add -A && git -c user.name=a -c user.email=a@example.org commit -qm all`, `git status --porcelain`},
-	{"npm-install", `npm pack --silent lodash@4.17.21`,
+	{"npm-install", `npm pack --silent ${APPLIANCE_TEST_LODASH:-lodash@4.17.21}`,
 		`rm -rf node_modules && npm install --offline --no-audit --no-fund --silent ./lodash-4.17.21.tgz`},
 	{"php", `for i in $(seq 400); do echo "<?php function f$i() { return $i; }" > f$i.php; echo "require 'f$i.php';" >> all; done
 		(echo "<?php"; cat all) > app.php`, `for i in 1 2 3 4 5; do php app.php; done`},
@@ -318,11 +318,16 @@ func BenchmarkVolume(b *testing.B) {
 	if err := os.Chmod(filepath.Dir(dirs[0]), 0o755); err != nil { // initdb does not run as root
 		b.Fatal(err)
 	}
+	compare(b, allMeasures(), []string{"directory", "one-host", "two-hosts"}, dirs)
+}
+
+// allMeasures returns measures and those of programs.
+func allMeasures() []measure {
 	all := slices.Clone(measures)
 	for _, p := range programs {
 		all = append(all, program(p.name, p.prepare, p.run))
 	}
-	compare(b, all, []string{"directory", "one-host", "two-hosts"}, dirs)
+	return all
 }
 
 func create(b *testing.B, dir string) *os.File {

@@ -163,6 +163,18 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 	return uint32(len(data)), fuse.OK
 }
 
+// Fallocate does what posix_fallocate(3) needs. With musl, as in Alpine, that fails otherwise. The kernel has locked the inode.
+func (fs *fileSystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
+	h := fs.get(in.Fh)
+	switch {
+	case h == nil || h.f == nil:
+		return fuse.Status(syscall.EBADF)
+	case in.Mode != 0:
+		return fuse.Status(syscall.EOPNOTSUPP)
+	}
+	return status(h.f.Allocate(h.asAny(wait(cancel, &in.InHeader)), in.Offset, in.Length))
+}
+
 func (fs *fileSystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	h := fs.get(in.Fh)
 	if h == nil || h.f == nil {

@@ -47,7 +47,7 @@ func mountGanesha(t testing.TB) (dir string) {
 	return dir
 }
 
-// Only `make vm-test` has the kernel's NFS client, and runs what follows.
+// Only `make vm-test` and `make bench-kernel` have the kernel's NFS client, and run what follows.
 
 func TestMountOfAnotherServer(t *testing.T) {
 	if !kernelClient {
@@ -74,5 +74,6 @@ func BenchmarkKernelClient(b *testing.B) {
 		return
 	}
 	dirs := []string{mountGanesha(b), newVolume(b).mount(1)}
-	compare(b, measures, []string{"ganesha", "volume"}, dirs)
+	must(b, os.Chmod(filepath.Dir(filepath.Dir(dirs[0])), 0o755)) // initdb does not run as root
+	compare(b, allMeasures(), []string{"ganesha", "volume"}, dirs)
 }

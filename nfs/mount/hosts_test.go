@@ -3,6 +3,7 @@ package mount
 import (
 	"bufio"
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -125,7 +126,7 @@ func replacedFile(t *testing.T, a, b string) {
 	_, err := old.WriteString("old")
 	must(t, err)
 	must(t, old.Sync())
-	wantContent(t, a+"/f", "new")
+	eventually(t, has(a+"/f", "new"))
 	wantContent(t, b+"/f", "new")
 	got := make([]byte, 3)
 	if _, err := old.ReadAt(got, 0); err != nil || string(got) != "old" {
@@ -137,8 +138,36 @@ func replacedFile(t *testing.T, a, b string) {
 	must(t, setLk(now, unix.F_WRLCK, 0, 0)) // the lock is on the old file
 }
 
+// The kernel's client renames a file that is removed or replaced while it is open ("silly rename"), and removes that name
+// when it is closed.
+func sillyRename(t *testing.T, a, b string) {
+	for _, remove := range []func() error{
+		func() error { return os.Remove(a + "/f") },
+		func() error {
+			return errors.Join(os.WriteFile(a+"/new", nil, 0o644), os.Rename(a+"/new", a+"/f"), os.Remove(a+"/f"))
+		},
+	} {
+		f, err := os.Create(a + "/f")
+		must(t, err)
+		must(t, remove())
+		names, err := os.ReadDir(a)
+		if err != nil || len(names) != 1 || !strings.HasPrefix(names[0].Name(), ".nfs") {
+			t.Fatalf("the directory has %v, %v", names, err)
+		}
+		_, err = f.WriteString("here")
+		must(t, errors.Join(err, f.Sync()))
+		wantContent(t, b+"/"+names[0].Name(), "here")
+		must(t, f.Close())
+		eventually(t, absent(b+"/"+names[0].Name()))
+	}
+}
+
 // Other clients rename a removed file that is open, and then its directory cannot be removed.
 func removedFile(t *testing.T, a, b string) {
+	if kernelClient {
+		sillyRename(t, a, b)
+		return
+	}
 	for _, by := range []string{a, b} {
 		must(t, os.Mkdir(a+"/d", 0o755))
 		f, err := os.Create(a + "/d/f")
@@ -177,6 +206,9 @@ func sharedMaps(t *testing.T, a, b string) {
 		t.Errorf("the other host reads %q", got[4090:4102])
 	}
 	must(t, unix.Munmap(m))
+	if kernelClient { // it keeps its cache of a file that is open for writing
+		must(t, f.Close())
+	}
 	must(t, os.WriteFile(b+"/f", bytes.Repeat([]byte("b"), size), 0o644))
 	g, err := os.Open(a + "/f")
 	must(t, err)

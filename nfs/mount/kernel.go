@@ -265,7 +265,7 @@ func setIdentifier(id string) error {
 // kernelOwner is the name by which the kernel's client of this host is known to servers.
 func (s Spec) kernelOwner() (string, error) {
 	host, err := os.Hostname()
-	return "Linux NFSv4.1 " + s.ClientID + "/" + host, err
+	return "Linux NFSv4.2 " + s.ClientID + "/" + host, err
 }
 
 func mountKernel(s Spec) error {
@@ -280,12 +280,12 @@ func mountKernel(s Spec) error {
 	return err
 }
 
-// kernelOptions returns the mount options: hard, because otherwise a restart of the server causes
+// kernelOptions returns the mount options: version 4.2, for holes and extended attributes; hard, because otherwise a restart of the server causes
 // I/O errors; lookupcache=positive, because a host that has cached "no journal" would read a
 // half-written SQLite transaction of another host; a short attribute cache, because otherwise
 // changes by other hosts become visible only after a minute.
 func kernelOptions(host, port string) string {
-	return strings.Join([]string{"vers=4.1", "proto=tcp", "sec=sys", "addr=" + host, "clientaddr=" + host, "port=" + port,
+	return strings.Join([]string{"vers=4.2", "proto=tcp", "sec=sys", "addr=" + host, "clientaddr=" + host, "port=" + port,
 		"hard", "timeo=50", "retrans=2", "lookupcache=positive", "actimeo=3", "rsize=1048576", "wsize=1048576"}, ",")
 }
 

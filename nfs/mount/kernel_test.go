@@ -11,7 +11,7 @@ import (
 )
 
 func TestKernelOptions(t *testing.T) {
-	const want = "vers=4.1,proto=tcp,sec=sys,addr=127.0.0.1,clientaddr=127.0.0.1,port=7,hard,timeo=50,retrans=2,lookupcache=positive,actimeo=3,rsize=1048576,wsize=1048576"
+	const want = "vers=4.2,proto=tcp,sec=sys,addr=127.0.0.1,clientaddr=127.0.0.1,port=7,hard,timeo=50,retrans=2,lookupcache=positive,actimeo=3,rsize=1048576,wsize=1048576"
 	if got := kernelOptions("127.0.0.1", "7"); got != want {
 		t.Fatalf("got %s", got)
 	}

@@ -39,10 +39,7 @@ func wantErr(t *testing.T, err error, want syscall.Errno) {
 
 func wantContent(t *testing.T, path, want string) {
 	t.Helper()
-	b, err := os.ReadFile(path)
-	if err != nil || string(b) != want {
-		t.Fatalf("%s: got %q, %v, want %q", path, b, err, want)
-	}
+	must(t, has(path, want)())
 }
 
 // TestPOSIX tests file system semantics; a is the mount that changes files, b that of another host.
@@ -59,7 +56,7 @@ func TestPOSIX(t *testing.T) {
 		{"directories", directories}, {"links", links}, {"attributes", attributes}, {"large directory", largeDir},
 		{"listing while removing", removeAll}, {"random access", randomAccess}, {"special files", specials},
 		{"record locks", recordLocks}, {"flock", flocks}, {"lock wait is interruptible", lockWait}, {"names", names}, {"statfs", statfs},
-		{"ordinary user", ordinaryUser}, {"executable", executable},
+		{"ordinary user", ordinaryUser}, {"executable", executable}, {"allocate", allocates}, {"holes and extended attributes", version42},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -71,6 +68,34 @@ func TestPOSIX(t *testing.T) {
 	}
 }
 
+// eventually is soon for changes of another host, which the kernel's client sees up to three seconds late.
+func eventually(t *testing.T, check func() error) {
+	t.Helper()
+	if kernelClient {
+		soon(t, "the change of another host", check)
+	} else {
+		must(t, check())
+	}
+}
+
+func absent(path string) func() error {
+	return func() error {
+		if _, err := os.Stat(path); !errors.Is(err, syscall.ENOENT) {
+			return fmt.Errorf("%s is still there: %v", path, err)
+		}
+		return nil
+	}
+}
+
+func has(path, want string) func() error {
+	return func() error {
+		if b, err := os.ReadFile(path); err != nil || string(b) != want {
+			return fmt.Errorf("%s: got %q, %v, want %q", path, b, err, want)
+		}
+		return nil
+	}
+}
+
 func renameReplaces(t *testing.T, a, b string) {
 	must(t, os.WriteFile(a+"/new", []byte("new"), 0o644))
 	must(t, os.WriteFile(a+"/old", []byte("old"), 0o644))
@@ -78,13 +103,12 @@ func renameReplaces(t *testing.T, a, b string) {
 	must(t, err)
 	defer f.Close()
 	must(t, os.Rename(a+"/new", a+"/old"))
-	wantContent(t, b+"/old", "new")
+	eventually(t, has(b+"/old", "new"))
 	got, err := io.ReadAll(f)
 	if string(got) != "old" || err != nil {
 		t.Fatalf("the open file reads %q, %v", got, err)
 	}
-	_, err = os.Stat(b + "/new")
-	wantErr(t, err, syscall.ENOENT)
+	eventually(t, absent(b+"/new"))
 }
 
 func renameDirs(t *testing.T, a, b string) {
@@ -117,10 +141,13 @@ func unlinkOpen(t *testing.T, a, b string) {
 	if string(got) != "onetwo" || err != nil {
 		t.Fatalf("got %q, %v", got, err)
 	}
-	fi, err := f.Stat()
-	if err != nil || fi.Sys().(*syscall.Stat_t).Nlink != 0 {
-		t.Fatalf("%v, %v", fi, err)
-	}
+	eventually(t, func() error {
+		fi, err := f.Stat()
+		if err == nil && fi.Sys().(*syscall.Stat_t).Nlink != 0 {
+			err = errors.New("it still has a name")
+		}
+		return err
+	})
 	must(t, f.Close())
 }
 
@@ -135,6 +162,57 @@ func truncates(t *testing.T, a, b string) {
 	f.WriteAt([]byte("x"), 3)
 	must(t, f.Close())
 	wantContent(t, a+"/f", "\x00\x00\x00x")
+}
+
+// allocates is posix_fallocate(3), which only makes files longer.
+func allocates(t *testing.T, a, b string) {
+	fa, fb := openBoth(t, a, b)
+	_, err := fa.WriteString("data")
+	must(t, err)
+	must(t, fa.Sync())
+	must(t, unix.Fallocate(int(fb.Fd()), 0, 0, 2))
+	wantContent(t, a+"/f", "data")
+	must(t, unix.Fallocate(int(fb.Fd()), 0, 2, 4))
+	wantContent(t, a+"/f", "data\x00\x00")
+}
+
+func TestAllocateAlone(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	d := v.mount(1)
+	allocates(t, d, d)
+	wantContent(t, v.mount(2)+"/f", "data\x00\x00")
+}
+
+// version42 is what only the kernel's client has. With FUSE, programs get the errors of a file system that has neither.
+func version42(t *testing.T, a, b string) {
+	const size = 1 << 20
+	must(t, os.WriteFile(a+"/f", bytes.Repeat([]byte("x"), 3*size), 0o644))
+	fa, fb := openBoth(t, a, b)
+	punched := unix.Fallocate(int(fa.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, size, size)
+	set := unix.Setxattr(a+"/f", "user.a", []byte("value"), 0)
+	if !kernelClient {
+		wantErr(t, punched, syscall.EOPNOTSUPP)
+		wantErr(t, set, syscall.EOPNOTSUPP)
+		return
+	}
+	must(t, errors.Join(punched, set))
+	hole, err := fb.Seek(0, unix.SEEK_HOLE)
+	must(t, err)
+	data, err := fb.Seek(hole, unix.SEEK_DATA)
+	if hole != size || data != 2*size || err != nil {
+		t.Errorf("a hole from %d to %d, %v", hole, data, err)
+	}
+	got := make([]byte, 100)
+	if n, err := unix.Getxattr(b+"/f", "user.a", got); err != nil || string(got[:n]) != "value" {
+		t.Errorf("the attribute is %q, %v", got, err)
+	}
+	if n, err := unix.Listxattr(b+"/f", got); err != nil || !strings.Contains(string(got[:n]), "user.a\x00") {
+		t.Errorf("the attributes are %q, %v", got, err)
+	}
+	must(t, unix.Removexattr(b+"/f", "user.a"))
+	must(t, exec.Command("cp", "-a", a+"/f", a+"/copy").Run()) // tries CLONE and COPY
+	wantContent(t, b+"/copy", strings.Repeat("x", size)+strings.Repeat("\x00", size)+strings.Repeat("x", size))
 }
 
 func appends(t *testing.T, a, b string) {
@@ -401,7 +479,11 @@ func flocks(t *testing.T, a, b string) {
 	fa, fb := openBoth(t, a, b)
 	must(t, unix.Flock(int(fa.Fd()), unix.LOCK_EX))
 	wantErr(t, unix.Flock(int(fb.Fd()), unix.LOCK_SH|unix.LOCK_NB), syscall.EAGAIN)
-	must(t, setLk(fb, unix.F_WRLCK, 0, 0)) // the two kinds of locks are independent
+	if err := setLk(fb, unix.F_WRLCK, 0, 0); kernelClient { // which has one kind of locks
+		wantErr(t, err, syscall.EAGAIN)
+	} else {
+		must(t, err)
+	}
 	must(t, fa.Close())
 	must(t, unix.Flock(int(fb.Fd()), unix.LOCK_EX))
 }

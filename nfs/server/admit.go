@@ -115,7 +115,7 @@ func (x *export) expireNodes(which func(node string) bool) error {
 }
 
 // ownerNode returns the node of an NFS client: our FUSE mounts have the owner "<id>/<volume and
-// target>", the kernel's client "Linux NFSv4.1 <id>/<host name>", if the id is set as its
+// target>", the kernel's client "Linux NFSv4.2 <id>/<host name>", if the id is set as its
 // identifier.
 func ownerNode(owner string) string {
 	node, _, _ := strings.Cut(owner, "/")

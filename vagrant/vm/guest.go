@@ -18,6 +18,8 @@ const (
 	appliance = "bin/appliance"
 	network   = "192.168.57."
 	packages  = "systemd-sysv,udev,kmod,dbus,iproute2,openssh-server,linux-image-cloud-amd64,nfs-ganesha,nfs-ganesha-vfs"
+	// programs are what the bench runs on volumes.
+	programs = "git,npm,php-cli,postgresql-15"
 	// cluster is the part in the lab: masters, and an agent without the kernel's NFS client.
 	cluster = `name: demo
 network: 192.168.57.0/24
@@ -38,7 +40,11 @@ func (t *test) file(name string) string { return filepath.Join(t.dir, name) }
 
 // image makes the disk that all machines begin with, unless it is there.
 func (t *test) image(ctx context.Context) error {
-	if made, err := os.ReadFile(t.file("packages")); err == nil && string(made) == packages {
+	more := ""
+	if t.bench {
+		more = "," + programs
+	}
+	if made, err := os.ReadFile(t.file("packages")); err == nil && string(made) == packages+more {
 		return nil
 	}
 	root := t.file("root")
@@ -61,7 +67,7 @@ mke2fs -q -F -t ext4 -d $1/root $1/debian.new
 mv $1/debian.new $1/debian.img
 rm -rf $1/root
 printf %s "$2" >$1/packages`
-	_, err := output(ctx, "sh", "-c", script, "sh", t.dir, packages)
+	_, err := output(ctx, "sh", "-c", script, "sh", t.dir, packages+more)
 	if err == nil {
 		t.say("Debian 12 installed in a disk image")
 	}

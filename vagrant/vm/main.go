@@ -2,7 +2,8 @@
 // QEMU (by software emulation, so it needs no KVM) and makes the virtual machines
 // nodes of a cluster whose other machines are in a lab.
 //
-//	vm DIR    # with the binaries of `make vm-test` in bin; DIR keeps the disk image
+//	vm test DIR     # with the binaries of `make vm-test` in bin; DIR keeps the disk image
+//	vm bench DIR    # compares a volume with NFS-Ganesha instead, for `make bench-kernel`
 package main
 
 import (
@@ -25,15 +26,15 @@ import (
 const limit = 40 * time.Minute
 
 func main() {
-	if len(os.Args) != 2 {
-		fmt.Fprintln(os.Stderr, "usage: vm DIR")
+	if len(os.Args) != 3 || os.Args[1] != "test" && os.Args[1] != "bench" {
+		fmt.Fprintln(os.Stderr, "usage: vm test|bench DIR")
 		os.Exit(2)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	t := &test{dir: os.Args[1], began: time.Now()}
+	t := &test{dir: os.Args[2], bench: os.Args[1] == "bench", began: time.Now()}
 	err := t.run(ctx)
 	if err != nil {
 		t.diagnose()
@@ -48,6 +49,7 @@ func main() {
 
 type test struct {
 	dir    string
+	bench  bool
 	began  time.Time
 	mu     sync.Mutex // for output
 	guests []*guest
@@ -67,6 +69,12 @@ func (t *test) run(ctx context.Context) error {
 	}
 	if err := t.startLab(ctx); err != nil {
 		return err
+	}
+	if t.bench {
+		if err := t.boot(ctx, "vm1"); err != nil {
+			return err
+		}
+		return t.ganesha(ctx, t.guests[0])
 	}
 	if err := t.boot(ctx, "vm1", "vm2"); err != nil {
 		return err

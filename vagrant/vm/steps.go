@@ -13,9 +13,9 @@ import (
 	"appliance/vagrant/demo"
 )
 
-// differs lists the tests of nfs/mount that the kernel's client cannot pass: it caches attributes, does
-// not append atomically, and has one kind of locks. In TestReleaseAfterReboot it would have to reboot.
-const differs = "TestPOSIX/(rename_replaces|rename_directories|unlinked_file_stays_open|append_from_two_hosts|attributes|random_access|flock)|TestReleaseAfterReboot|TestAcknowledgedIsDurable"
+// differs lists the tests of nfs/mount that the kernel's client cannot pass: it caches attributes and data, and does
+// not append atomically. In TestReleaseAfterReboot it would have to reboot.
+const differs = "TestPOSIX/(rename_directories|append_from_two_hosts|^attributes|random_access)|TestReleaseAfterReboot|TestAcknowledgedIsDurable"
 
 // kernelClient runs the tests of nfs/mount with the kernel's NFS client.
 func (t *test) kernelClient(ctx context.Context, g *guest) error {
@@ -24,15 +24,15 @@ func (t *test) kernelClient(ctx context.Context, g *guest) error {
 		return fmt.Errorf("tests of the kernel's NFS client: %w", err)
 	}
 	t.say("%s: the kernel's NFS client passes %d tests of locks, SQLite, restarts and fencing", g.name, strings.Count(out, "--- PASS"))
-	return t.ganesha(ctx, g)
+	return nil
 }
 
 // volumeRatio matches a result of BenchmarkKernelClient: what was measured, and the ratio.
-var volumeRatio = regexp.MustCompile(`(?m)^BenchmarkKernelClient/(\w+).*\s([\d.]+) volume\s*$`)
+var volumeRatio = regexp.MustCompile(`(?m)^BenchmarkKernelClient/([\w-]+).*\s([\d.]+) volume\s*$`)
 
-// ganesha compares a volume with NFS-Ganesha. The other machine may be busy, so only the ratios count: both take turns.
+// ganesha compares a volume with NFS-Ganesha. The processor is emulated, so only the ratios count: both take turns.
 func (t *test) ganesha(ctx context.Context, g *guest) error {
-	out, err := g.run(ctx, "cd /tmp && APPLIANCE_TEST_KERNEL_CLIENT=1 /vagrant/bin/mount.test -test.run '^$' -test.bench KernelClient -test.benchtime 1x")
+	out, err := g.run(ctx, "cd /tmp && APPLIANCE_TEST_KERNEL_CLIENT=1 APPLIANCE_TEST_LODASH=$(ls /vagrant/bin/lodash*) /vagrant/bin/mount.test -test.run '^$' -test.bench KernelClient -test.benchtime 1x")
 	if err != nil {
 		return fmt.Errorf("comparison with NFS-Ganesha: %w", err)
 	}
@@ -47,7 +47,7 @@ func (t *test) ganesha(ctx context.Context, g *guest) error {
 	return nil
 }
 
-const tests = "TestPOSIX|TestMount.*|TestKill.*|TestAgentRestart|TestSQLite.*"
+const tests = "TestPOSIX|TestHosts|TestMount.*|TestKill.*|TestAgentRestart|TestSQLite.*"
 
 // provision does what Vagrant does.
 func (g *guest) provision(ctx context.Context, shared, role, first string) error {
@@ -131,7 +131,7 @@ s/^  instances: 3/&\n  constraints: [{attribute: hostname, operator: UNIQUE}]/" 
 	}
 	for _, g := range t.guests {
 		out, err := g.run(ctx, "grep ' nfs4 ' /proc/mounts")
-		if err != nil || !strings.Contains(out, "lookupcache=pos") || !strings.Contains(out, "vers=4.1") {
+		if err != nil || !strings.Contains(out, "lookupcache=pos") || !strings.Contains(out, "vers=4.2") {
 			return fmt.Errorf("%s does not use the kernel's client: %s %w", g.name, out, err)
 		}
 		// In the namespace of the mount, the identifier is that of the node.
