@@ -272,6 +272,7 @@ func (n *Node) openVolumes(context.Context) (err error) {
 		n.server.Handle(wire.Copies, n.volumes.ServeCopy)
 		n.rpc.Handle("POST "+volumes.PathPosition, wire.MastersOnly(http.HandlerFunc(n.volumes.ServePosition)))
 		n.rpc.Handle("GET "+volumes.PathBlock, wire.MastersOnly(http.HandlerFunc(n.volumes.ServeBlock)))
+		n.rpc.Handle("GET "+volumes.PathStatus, http.HandlerFunc(n.volumes.ServeStatus)) // agents list volumes, too
 		n.voter.OnLeadership(n.volumes.Lead)
 	}
 	n.part("volumes", n.volumes.Run)

@@ -75,7 +75,7 @@ func (n *Node) readMore(s *doctor.Sample) {
 	if err := n.gossip.Conflict(); err != nil {
 		s.Conflict = err.Error()
 	}
-	s.Damaged = slices.Clone(n.volumes.Damaged())
+	s.Damaged, s.Unserved = slices.Clone(n.volumes.Damaged()), n.volumes.Faults()
 	if n.voter != nil {
 		at, index := archives.Newest(n.cfg.Dir(config.SnapshotDir))
 		s.Damaged = append(s.Damaged, n.archives.Damaged()...)

@@ -282,13 +282,23 @@ func (a *app) imagesCmd() *cobra.Command {
 
 func (a *app) volumesCmd() *cobra.Command {
 	cmd := get(a, "volumes", "List the shared volumes", at("/volumes"), func(p *ui.Printer, list []api.VolumeView) {
-		p.Row("VOLUME", "SERVED BY", "IN SYNC", "LIMIT", "STATE")
+		p.Row("VOLUME", "SERVED BY", "IN SYNC", "USED", "LIMIT", "STATE")
 		for _, v := range list {
 			state := "ok"
-			if !v.Alive {
+			switch {
+			case !v.Alive:
 				state = "unavailable: " + v.PrimaryName + " is down"
+			case v.Failed != "":
+				state = "unavailable: " + v.Failed
+			case v.UsedBytes == nil && !v.Local:
+				state = "unknown: " + v.PrimaryName + " has not reported it"
+			case len(v.InSync) < len(v.Members):
+				state = fmt.Sprintf("ok, %d of %d copies", len(v.InSync), len(v.Members))
 			}
-			limit := "-"
+			used, limit := "-", "-"
+			if v.UsedBytes != nil {
+				used = fmt.Sprintf("%d MiB", (*v.UsedBytes+1<<20-1)>>20)
+			}
 			if v.MaxBytes > 0 {
 				limit = fmt.Sprintf("%d MiB", v.MaxBytes>>20)
 			}
@@ -296,7 +306,7 @@ func (a *app) volumesCmd() *cobra.Command {
 			if v.Local {
 				copies = "none: on its disk"
 			}
-			p.Row(v.Name, v.PrimaryName, copies, limit, state)
+			p.Row(v.Name, v.PrimaryName, copies, used, limit, state)
 		}
 	})
 	cmd.AddCommand(a.volumesListCmd(), a.volumesCopyCmd(), a.volumesCreateCmd(), a.volumesResizeCmd(), a.volumesSnapshotCmd(), a.volumesRestoreCmd(), a.volumesCloneCmd(), a.volumesMoveCmd(), a.volumesRemoveCmd())

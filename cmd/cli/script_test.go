@@ -181,6 +181,10 @@ type volumes struct {
 	dir string
 }
 
+func (volumes) Status(context.Context) map[string]model.VolumeStatus {
+	return map[string]model.VolumeStatus{"uploads": {UsedBytes: new(uint64(3 << 20)), Failed: "volume stopped"}}
+}
+
 func (v volumes) Files(w http.ResponseWriter, r *http.Request, _ *model.Volume, do shell.Action) error {
 	return shell.Answer(w, r, func(_ context.Context, c shell.Command, spec runtime.ExecSpec) (int, error) {
 		root, err := os.OpenRoot(v.dir)

@@ -158,18 +158,22 @@ that name gets a new, empty one.`,
 }
 
 func (a *app) volumesMoveCmd() *cobra.Command {
-	return &cobra.Command{
+	var risk string
+	cmd := &cobra.Command{
 		Use: "move NAME [MASTER]", Short: "Have another master serve a volume", Args: cobra.RangeArgs(1, 2),
 		Long: `Have another master serve a volume, such as before work on its machine. It must have
 a complete copy. Apps that use the volume wait for a moment and go on: their open
-files and locks stay.`,
+files and locks stay.
+
+If all complete copies are lost, --accept-risk=lose-writes continues with the older
+copy of MASTER. What it lacks is lost; restart the apps that use the volume.`,
 		Example: "  appliance volumes move notejam-test\n  appliance volumes move notejam-test mm2",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := a.client()
 			if err != nil {
 				return err
 			}
-			in := api.MoveVolume{Name: args[0]}
+			in := api.MoveVolume{Name: args[0], Risk: risk}
 			if len(args) > 1 {
 				in.To = args[1]
 			}
@@ -180,4 +184,6 @@ files and locks stay.`,
 			return a.show(out, func(p *ui.Printer) { p.Line("%s serves %s now", out.Node, out.Volume) })
 		},
 	}
+	cmd.Flags().StringVar(&risk, "accept-risk", "", api.RiskLoseWrites+": use the copy of MASTER even if it is not complete")
+	return cmd
 }

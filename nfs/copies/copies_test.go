@@ -166,7 +166,11 @@ func newCluster(t *testing.T) *cluster {
 		}
 		os.RemoveAll(dir)
 	})
-	if err := errors.Join(os.MkdirAll(c.path("a"), 0o700), os.WriteFile(filepath.Join(c.path("a"), volumeFile), []byte("{}"), 0o600)); err != nil {
+	v, err := store.Open(filepath.Join(c.path("a"), "store"), store.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(v.Close(), os.WriteFile(filepath.Join(c.path("a"), volumeFile), []byte("{}"), 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	return c

@@ -106,9 +106,13 @@ func (y *Copy) open() (err error) {
 	if y.file, err = os.ReadFile(filepath.Join(y.dir, volumeFile)); err != nil {
 		return err
 	}
+	dir := filepath.Join(y.dir, "store")
+	if !store.Exists(dir) { // an empty one would pass for the volume
+		return fmt.Errorf("the data in %s is gone: restore it from a backup", dir)
+	}
 	o, err := y.o(y.file)
 	if err == nil {
-		y.v, err = store.Open(filepath.Join(y.dir, "store"), o)
+		y.v, err = store.Open(dir, o)
 		y.live.Store(y.v)
 	}
 	return err

@@ -58,8 +58,7 @@ func (s *Server) silence(name string, change func(*place)) *place {
 
 func (s *Server) storeOptions(file []byte) (store.Options, error) {
 	f, err := decodeVolumeFile(file)
-	return store.Options{Log: s.o.Log, Now: s.o.Now, Reserve: s.o.Reserve, Checkpoint: s.o.Checkpoint,
-		MaxBytes: f.Options.MaxBytes, Mode: f.Options.Mode, UID: f.Options.UID, GID: f.Options.GID}, err
+	return store.Options{Log: s.o.Log, Now: s.o.Now, Reserve: s.o.Reserve, Checkpoint: s.o.Checkpoint, MaxBytes: f.Options.MaxBytes}, err
 }
 
 // Term is the time in which one node serves a volume.
@@ -171,6 +170,7 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 		p.conn.Close()
 	}
 	p.conn, p.peer = c, peer
+	delete(s.bad, name) // what cannot be opened is made again
 	s.mu.Unlock()
 	p.use.Lock()
 	defer p.use.Unlock()

@@ -141,7 +141,7 @@ func (s *Server) CreateVolume(name string, vo VolumeOptions) error {
 	}
 	f := volumeFile{ID: make([]byte, volumeIDLen), Options: vo}
 	rand.Read(f.ID)
-	if err := s.add(name, func(dir string) error { return writeVolumeFile(dir, f) }); err != nil {
+	if err := s.add(name, func(dir string) error { return s.create(dir, f) }); err != nil {
 		return fmt.Errorf("create volume %s: %w", name, err)
 	}
 	s.o.Log.Info("volume created", "volume", name)

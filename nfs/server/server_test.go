@@ -412,6 +412,7 @@ func TestDamagedVolumeDoesNotAffectOthers(t *testing.T) {
 		{"table", "store/snapshot", "restore the volume", func([]byte) []byte { return []byte("damaged") }},
 		{"a bit of volume.json", "volume.json", "volume.json is damaged", flip},
 		{"no volume.json", "volume.json", "volume.json is missing", nil},
+		{"no store", "store", "is gone", nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRig(t)
@@ -423,10 +424,10 @@ func TestDamagedVolumeDoesNotAffectOthers(t *testing.T) {
 			}
 			file := filepath.Join(r.dir, "w", c.file)
 			b, err := os.ReadFile(file)
-			if err == nil && c.damage != nil {
-				err = os.WriteFile(file, c.damage(b), 0o600)
+			if c.damage == nil {
+				err = os.RemoveAll(file)
 			} else if err == nil {
-				err = os.Remove(file)
+				err = os.WriteFile(file, c.damage(b), 0o600)
 			}
 			if err != nil {
 				t.Fatal(err)

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"appliance/nfs/store"
 	"appliance/raft/durable"
 )
 
@@ -62,16 +63,17 @@ const (
 	oldPrefix = ".old-"
 )
 
-// writeVolumeFile atomically creates the directory dir with its volume.json.
-func writeVolumeFile(dir string, vf volumeFile) error {
+// create atomically creates the directory dir with its volume.json and an empty store.
+func (s *Server) create(dir string, vf volumeFile) error {
 	tmp := filepath.Join(filepath.Dir(dir), newPrefix+filepath.Base(dir))
 	if err := os.RemoveAll(tmp); err != nil {
 		return err
 	}
-	if err := os.Mkdir(tmp, 0o700); err != nil {
+	v, err := store.Open(filepath.Join(tmp, "store"), store.Options{Now: s.o.Now, Mode: vf.Options.Mode, UID: vf.Options.UID, GID: vf.Options.GID})
+	if err != nil {
 		return err
 	}
-	if err := vf.write(tmp); err != nil {
+	if err := errors.Join(v.Close(), vf.write(tmp)); err != nil {
 		return err
 	}
 	if err := os.Rename(tmp, dir); err != nil {

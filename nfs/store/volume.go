@@ -99,6 +99,13 @@ func Open(dir string, o Options) (*Volume, error) {
 	return v, nil
 }
 
+// Exists reports whether dir has a volume, or the remains of one, so that Open would not create an empty one.
+func Exists(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, snapshotName))
+	segs, _ := segments(dir) // Open reports an error
+	return !errors.Is(err, os.ErrNotExist) || len(segs) > 0
+}
+
 func (o Options) withDefaults() Options {
 	if o.Reserve == 0 {
 		o.Reserve = DefaultReserve

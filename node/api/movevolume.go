@@ -14,7 +14,12 @@ import (
 type MoveVolume struct {
 	Name string `json:"name"`
 	To   string `json:"to,omitempty"` // name of a master; "": one with a complete copy
+	// Risk is RiskLoseWrites if To shall serve the volume although its copy is not complete.
+	Risk string `json:"acceptRisk,omitempty"`
 }
+
+// RiskLoseWrites accepts the loss of what a copy lacks.
+const RiskLoseWrites = "lose-writes"
 
 // VolumeMoved is the answer.
 type VolumeMoved struct {
@@ -32,12 +37,20 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 	if v == nil {
 		return nil, model.Errorf(model.CodeNotFound, "no volume is called %s", name).Try("list them with: appliance volumes")
 	}
+	if in.Risk != "" && in.Risk != RiskLoseWrites {
+		return nil, model.Errorf(model.CodeInvalid, "unknown risk %q", in.Risk).Try("--accept-risk=%s", RiskLoseWrites)
+	}
+	ctx, cancel := context.WithTimeout(ctx, moveTime)
+	defer cancel()
+	for _, id := range v.Members {
+		if in.Risk != "" && nodeName(snap, id) == in.To && !slices.Contains(v.InSync, id) && id != v.Primary {
+			return VolumeMoved{Volume: name, Node: in.To}, s.forceMove(ctx, v, id, in.To)
+		}
+	}
 	to, err := s.moveTarget(snap, v, in.To)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, moveTime)
-	defer cancel()
 	res, err := command.Do(ctx, s.Proposer, &command.MoveVolume{Name: name, Epoch: v.Epoch, Primary: v.Primary, InSync: v.InSync, Members: v.Members, Next: to})
 	if err != nil {
 		return nil, err
@@ -57,6 +70,25 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 				Try("see where it is: appliance volumes")
 		}
 	}
+}
+
+// forceMove has a master serve a volume with a copy that is not complete. The other copies are replaced by it.
+func (s *Server) forceMove(ctx context.Context, v *model.Volume, to, name string) error {
+	if s.Cluster.Alive(v.Primary) && s.Volumes.Status(ctx)[v.Identity()].Failed == "" {
+		return model.Errorf(model.CodeConflict, "volume %s cannot move to %s", v.Name, name).Because("its copy there is not complete, and the master that serves the volume reports no fault").
+			Try("wait until the copy is complete: appliance volumes")
+	}
+	batch, err := command.NewBatch(
+		&command.MoveVolume{Name: v.Name, Epoch: v.Epoch, Primary: v.Primary, InSync: []string{v.Primary, to}, Members: v.Members},
+		&command.MoveVolume{Name: v.Name, Epoch: v.Epoch + 1, Primary: to, InSync: []string{to}, Members: v.Members, Why: "the loss of writes was accepted", At: time.Now().UTC()})
+	if err != nil {
+		return err
+	}
+	res, err := command.Do(ctx, s.Proposer, batch)
+	if err != nil {
+		return err
+	}
+	return res.Refusal()
 }
 
 // moveTarget returns the id of the node that shall serve the volume.

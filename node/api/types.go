@@ -72,9 +72,10 @@ type AppView struct {
 // VolumeView is a volume with node names.
 type VolumeView struct {
 	*model.Volume
-	PrimaryName string   `json:"primaryName"`
-	InSyncNames []string `json:"inSyncNames,omitempty"`
-	Alive       bool     `json:"alive"`
+	model.VolumeStatus          // only in the response to GET /volumes
+	PrimaryName        string   `json:"primaryName"`
+	InSyncNames        []string `json:"inSyncNames,omitempty"`
+	Alive              bool     `json:"alive"`
 }
 
 // RouteView is a host name and the instances behind it. A public port is

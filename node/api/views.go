@@ -283,8 +283,15 @@ func (s *Server) imageViews(snap *state.Snapshot) []ImageView {
 	return out
 }
 
-func (s *Server) volumes(_ *http.Request, snap *state.Snapshot) (any, error) {
-	return s.volumeViews(snap), nil
+func (s *Server) volumes(r *http.Request, snap *state.Snapshot) (any, error) {
+	views := s.volumeViews(snap)
+	if s.Volumes != nil {
+		status := s.Volumes.Status(r.Context())
+		for i, v := range views {
+			views[i].VolumeStatus = status[v.Identity()]
+		}
+	}
+	return views, nil
 }
 
 func (s *Server) volumeViews(snap *state.Snapshot) []VolumeView {

@@ -17,6 +17,8 @@ type Volumes interface {
 	Create(ctx context.Context, v model.Volume) error
 	// Clone makes the volume to from what from has at one moment. Only masters can.
 	Clone(ctx context.Context, from, to string, replace bool) error
+	// Status returns what the primaries know about their volumes, by identity.
+	Status(ctx context.Context) map[string]model.VolumeStatus
 	// Files answers a request of shell.Run for an action on the volume's files.
 	Files(w http.ResponseWriter, r *http.Request, vol *model.Volume, do shell.Action) error
 }

@@ -121,7 +121,7 @@ func (c *Service) volumes(snap *state.Snapshot) (out []doctor.Volume, b doctor.B
 		if b.Since.IsZero() || row.CreatedAt.Before(b.Since) {
 			b.Since = row.CreatedAt
 		}
-		v := doctor.Volume{Name: row.Name, Possible: possible}
+		v := doctor.Volume{Name: row.Name, Possible: possible, Wanted: len(row.Members)}
 		for _, id := range row.InSync {
 			if n := present(snap, id); n != nil {
 				v.Complete = append(v.Complete, n.Name)

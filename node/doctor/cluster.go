@@ -170,8 +170,17 @@ func checkDamage(s *Sample, _ Previous) []Finding {
 	return out
 }
 
+func checkUnserved(s *Sample, _ Previous) []Finding {
+	var out []Finding
+	for _, v := range s.Unserved {
+		out = append(out, Finding{Code: Unserved, Severity: Error, Subject: v.Name, hold: awayHold, What: "volume " + v.Name + " cannot be served, and apps that use it wait", Why: v.Why, Fix: v.Fix})
+	}
+	return out
+}
+
 func checkVolumes(s *Sample, _ Previous) []Finding {
 	var out []Finding
+	var few []string // one finding for all: the loss of a master concerns most volumes
 	for _, v := range s.Volumes {
 		switch {
 		case v.Alive == 0:
@@ -180,9 +189,24 @@ func checkVolumes(s *Sample, _ Previous) []Finding {
 		case v.Alive == 1 && v.Possible > 1:
 			out = append(out, Finding{Code: OneCopy, Severity: Warning, Subject: v.Name, hold: copyHold, What: "volume " + v.Name + " has one copy only: it is lost with the disk of its master",
 				Why: "other masters are still copying it, or cannot", Fix: "see who has a copy: appliance volumes; see why in the log of the master that serves it: journalctl -u appliance"})
+		case v.Alive < v.Wanted:
+			few = append(few, fmt.Sprintf("%s (%d of %d)", v.Name, v.Alive, v.Wanted))
 		}
 	}
+	if len(few) > 0 {
+		out = append(out, Finding{Code: FewCopies, Severity: Warning, hold: copyHold, What: "a copy is missing of " + count(len(few), "volume") + ": " + some(few),
+			Why: "a master that shall have one does not answer, is still copying, or has no space for it",
+			Fix: "see who has a copy: appliance volumes; start the missing master or free its disk; if it is lost for ever, join another one: appliance token create --role master"})
+	}
 	return out
+}
+
+// some lists the first names.
+func some(names []string) string {
+	if len(names) > 5 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:5], ", "), len(names)-5)
+	}
+	return strings.Join(names, ", ")
 }
 
 func checkBackup(s *Sample, _ Previous) []Finding {
@@ -211,11 +235,7 @@ func checkVersions(s *Sample, _ Previous) []Finding {
 	var parts []string
 	for v, names := range by {
 		slices.Sort(names)
-		list := strings.Join(names, ", ")
-		if len(names) > 5 {
-			list = fmt.Sprintf("%s and %d more", strings.Join(names[:5], ", "), len(names)-5)
-		}
-		parts = append(parts, v+" on "+list)
+		parts = append(parts, v+" on "+some(names))
 	}
 	slices.Sort(parts)
 	return []Finding{{Code: OtherVersion, Severity: Warning, hold: versionHold, What: "the nodes run different versions", Why: strings.Join(parts, "; "),

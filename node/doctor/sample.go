@@ -25,6 +25,7 @@ type Sample struct {
 	Snapshot Snapshot
 	Damaged  []Damage
 	Volumes  []Volume
+	Unserved []VolumeFault
 	Backup   Backup
 	Version  string
 	Nodes    []Member // without those that have left
@@ -44,7 +45,11 @@ type Volume struct {
 	Complete []string // masters with a complete copy
 	Alive    int      // how many of them answer
 	Possible int      // how many masters that answer could have one
+	Wanted   int      // how many masters shall have one
 }
+
+// VolumeFault is a volume that this master should serve, but cannot.
+type VolumeFault struct{ Name, Why, Fix string }
 
 // Damage is a file whose content has changed on disk.
 type Damage struct{ File, Why, Fix string }

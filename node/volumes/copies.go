@@ -334,6 +334,7 @@ func (v *Service) adopt(ctx context.Context, snap *state.Snapshot) (done bool) {
 		}
 		all.Go(func() error {
 			err := v.lead(vol)
+			v.noteFailure(vol.Identity(), err)
 			if err == nil && vol.Next != "" && vol.Next != v.Node.ID {
 				if err = v.hand(ctx, vol, vol.Next, "as it was asked for"); err != nil {
 					failed.Store(true) // it is tried again
@@ -354,13 +355,15 @@ func (v *Service) adopt(ctx context.Context, snap *state.Snapshot) (done bool) {
 	return !failed.Load()
 }
 
-// watchDisk has other masters serve volumes that this one cannot serve any more, until ctx ends.
+// watchDisk reports volumes that this master cannot serve any more, and has others serve them, until ctx ends.
 func (v *Service) watchDisk(ctx context.Context) error {
 	if v.Node.Role != model.RoleMaster {
 		return nil
 	}
 	for sleep.For(ctx, sleep.Next(watchEvery)) == nil {
 		snap := v.Store.Snapshot()
+		faults := v.faults(snap)
+		v.faulty.Store(&faults)
 		for _, id := range v.server.Serving() {
 			vol, err := identified(snap, id), v.server.Err(id)
 			if vol == nil || err == nil || len(vol.InSync) < 2 {
@@ -425,12 +428,15 @@ func others(nodes []string, without string) []string {
 func (v *Service) lead(vol *model.Volume) error {
 	id := vol.Identity()
 	if !slices.Contains(v.server.Volumes(), id) {
-		if len(others(vol.InSync, v.Node.ID)) > 0 {
-			return errors.New("its data is gone")
+		if vol.Term > 0 || len(others(vol.InSync, v.Node.ID)) > 0 || v.had(id) {
+			return v.gone(vol)
 		}
 		if err := v.server.CreateVolume(id, server.VolumeOptions{Mode: cmp.Or(vol.Mode, 0o777), UID: vol.UID, GID: vol.GID}); err != nil {
 			return err
 		}
+	}
+	if err := v.remember(id); err != nil {
+		return err
 	}
 	return v.server.Lead(id, server.Term{Epoch: vol.Term, Handed: vol.Handed, InSync: others(vol.InSync, v.Node.ID), Wanted: others(vol.Members, v.Node.ID),
 		MaxBytes: vol.MaxBytes})

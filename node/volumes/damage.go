@@ -77,29 +77,31 @@ func (v *Service) block(identity string, ino store.Ino, block uint64) (data []by
 		if n == nil || !v.Alive(id) {
 			continue
 		}
-		if data, err = v.fetch("https://" + wire.WithPort(n.Addr) + PathBlock + "?" + query.Encode()); err == nil {
+		if data, _, err = v.fetch(context.Background(), "https://"+wire.WithPort(n.Addr)+PathBlock+"?"+query.Encode(), maxBlock); err == nil {
 			return data, nil
 		}
 	}
 	return nil, err
 }
 
-func (v *Service) fetch(address string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), positionTime)
+// fetch returns at most limit bytes of another master's response.
+func (v *Service) fetch(ctx context.Context, address string, limit int64) ([]byte, http.Header, error) {
+	ctx, cancel := context.WithTimeout(ctx, positionTime)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	resp, err := v.Dialer.Client().Do(req)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("it answers %s", resp.Status)
+		return nil, nil, fmt.Errorf("it answers %s", resp.Status)
 	}
-	return io.ReadAll(io.LimitReader(resp.Body, maxBlock))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, limit))
+	return body, resp.Header, err
 }
 
 // ServeBlock answers block.

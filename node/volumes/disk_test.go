@@ -42,6 +42,7 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		v.Dialer, v.Alive = wire.NewDialer(keys), func(string) bool { return true }
 		rpc := http.NewServeMux()
 		rpc.HandleFunc("POST "+PathPosition, v.ServePosition)
+		rpc.HandleFunc("GET "+PathStatus, v.ServeStatus)
 		server := wire.NewServer(keys, wiretest.Quiet())
 		server.Handle(wire.Copies, v.ServeCopy)
 		server.HandleHTTP(rpc)
@@ -55,6 +56,29 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		t.Cleanup(func() { _ = all.Wait() })
 	}
 	return out
+}
+
+func (m master) write(t *testing.T, vol *model.Volume, file string, data []byte) error {
+	tree, end, err := m.tree(t.Context(), vol)
+	if err != nil {
+		return err
+	}
+	defer end()
+	f, err := tree.Create(file, 0o644)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(data)
+	return errors.Join(err, f.Close())
+}
+
+func eventually(t *testing.T, what string, ok func() bool) {
+	t.Helper()
+	for end := time.Now().Add(30 * time.Second); !ok(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatal("never:", what)
+		}
+	}
 }
 
 // breakDisk puts a pipe in the place of the log of a master's volumes: fdatasync fails then. If the pipe is full, writes
@@ -107,37 +131,16 @@ func TestMasterWithABadDiskHandsItsVolumesOver(t *testing.T) {
 			all := masters(t, c, "mm1", "mm2")
 			c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}}})
 			volume := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "data") }
-			until := func(what string, ok func() bool) {
-				t.Helper()
-				for end := time.Now().Add(30 * time.Second); !ok(); time.Sleep(10 * time.Millisecond) {
-					if time.Now().After(end) {
-						t.Fatalf("never: %s: %+v", what, volume())
-					}
-				}
-			}
-			until("two complete copies", func() bool { return len(volume().InSync) == 2 })
-			write := func(m master, file string, data []byte) error {
-				tree, end, err := m.tree(t.Context(), volume())
-				if err != nil {
-					return err
-				}
-				defer end()
-				f, err := tree.Create(file, 0o644)
-				if err != nil {
-					return err
-				}
-				_, err = f.Write(data)
-				return errors.Join(err, f.Close())
-			}
-			if err := write(all["mm1"], "before", []byte("acknowledged")); err != nil {
+			eventually(t, "two complete copies", func() bool { return len(volume().InSync) == 2 })
+			if err := all["mm1"].write(t, volume(), "before", []byte("acknowledged")); err != nil {
 				t.Fatal(err)
 			}
 			remove := breakDisk(t, all["mm1"], hang)
 			defer remove()
 			lost := make(chan error, 1)
-			go func() { lost <- write(all["mm1"], "during", []byte("x")) }()
-			until("another master serves it", func() bool { return volume().Primary == "id-mm2" })
-			until("and accepts writes", func() bool { return write(all["mm2"], "after", []byte("x")) == nil })
+			go func() { lost <- all["mm1"].write(t, volume(), "during", []byte("x")) }()
+			eventually(t, "another master serves it", func() bool { return volume().Primary == "id-mm2" })
+			eventually(t, "and accepts writes", func() bool { return all["mm2"].write(t, volume(), "after", []byte("x")) == nil })
 			tree, end, err := all["mm2"].tree(t.Context(), volume())
 			if err != nil {
 				t.Fatal(err)

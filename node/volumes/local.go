@@ -1,11 +1,13 @@
 package volumes
 
 import (
+	"errors"
 	"iter"
 	"os"
 	"path/filepath"
 
 	"appliance/nfs/server"
+	"appliance/raft/durable"
 	"appliance/raft/model"
 	"appliance/raft/state"
 )
@@ -29,15 +31,21 @@ func (v *Service) makeLocal(vol *model.Volume) (string, error) {
 		return "", model.Errorf(model.CodeConflict, "volume %s is on the disk of another node", vol.Name)
 	}
 	dir := v.local(vol.Identity())
+	if _, err := os.Stat(dir); os.IsNotExist(err) && v.had(vol.Identity()) {
+		return "", model.Errorf(model.CodeUnavailable, "the data of volume %s is gone", vol.Name).Because("%s is missing on %s", dir, v.Node.Name).
+			Try("mount its disk or put it back; to begin with an empty volume: mkdir -p -m 777 %s", dir)
+	}
 	if err := os.MkdirAll(filepath.Dir(dir), 0o700); err != nil {
 		return "", err
 	}
-	if err := os.Mkdir(dir, 0o777); os.IsExist(err) {
-		return dir, nil
-	} else if err != nil {
+	err := os.Mkdir(dir, 0o777)
+	if err == nil { // like the root of a shared volume: the app has any user
+		err = errors.Join(os.Chmod(dir, 0o777), durable.SyncDir(filepath.Dir(dir)))
+	}
+	if err != nil && !os.IsExist(err) {
 		return "", err
 	}
-	return dir, os.Chmod(dir, 0o777) // like the root of a shared volume: the app has any user
+	return dir, v.remember(vol.Identity())
 }
 
 // removeLocal deletes a local volume and returns the freed disk space in bytes.

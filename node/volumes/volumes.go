@@ -40,9 +40,12 @@ type Service struct {
 
 	current atomic.Bool // the state was current at least once since the start
 
-	damage  atomic.Pointer[[]doctor.Damage] // see Damaged
-	copying atomic.Int32                    // requests for files, see Files
-	leaving atomic.Bool                     // no volume is served any more
+	damage  atomic.Pointer[[]doctor.Damage]      // see Damaged
+	faulty  atomic.Pointer[[]doctor.VolumeFault] // see Faults
+	copying atomic.Int32                         // requests for files, see Files
+	leaving atomic.Bool                          // no volume is served any more
+
+	failures sync.Map // identity -> why this master could not begin to serve the volume
 
 	mounting   singleflight.Group // of other NFS servers
 	unmounting sync.Mutex         // held while unused ones are unmounted
@@ -296,6 +299,9 @@ func (v *Service) delete(ctx context.Context, identity string) error {
 		var more uint64
 		more, err = v.removeLocal(identity)
 		freed += more
+	}
+	if err == nil {
+		err = v.forget(identity)
 	}
 	if err != nil {
 		return err

@@ -151,7 +151,7 @@ func TestUnusedVolumesAreUnmountedOnlyWhenTheStateIsCurrent(t *testing.T) {
 // test replaces it.
 func storage(t *testing.T, c *commandtest.Cluster, id, dir string) *Service {
 	t.Helper()
-	v := &Service{Config: Config{Node: config.Config{ID: id, Run: t.TempDir()}, Store: c.Store, Proposer: c, Log: slog.New(slog.DiscardHandler),
+	v := &Service{Config: Config{Node: config.Config{ID: id, Data: t.TempDir(), Run: t.TempDir()}, Store: c.Store, Proposer: c, Log: slog.New(slog.DiscardHandler),
 		Sync: func(context.Context) error { return nil }}}
 	var err error
 	if v.server, err = server.Open(dir, server.Options{Reserve: 1 << 20, Authorize: v.authorize, Copies: v.copies}); err != nil {
@@ -307,6 +307,15 @@ func TestLocalVolume(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, "file"), make([]byte, 1<<20), 0o600); err != nil {
 			t.Fatal(err)
 		}
+	}
+	if err := os.Rename(v.Node.Dir("local"), v.Node.Dir("aside")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := v.Mount(t.Context(), "db"); err == nil {
+		t.Error("an empty directory takes the place of the data")
+	}
+	if err := os.Rename(v.Node.Dir("aside"), v.Node.Dir("local")); err != nil {
+		t.Fatal(err)
 	}
 	c.Observe("db.1", model.TaskKilled, nil)
 	c.Must(&command.DeleteVolume{Name: "db", At: commandtest.Start})

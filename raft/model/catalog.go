@@ -125,6 +125,12 @@ func VolumeName(identity string) string {
 	return name
 }
 
+// VolumeStatus is what only the primary of a volume knows. It is not part of the state.
+type VolumeStatus struct {
+	UsedBytes *uint64 `json:"usedBytes,omitempty"` // sum of the sizes of files; nil: not known
+	Failed    string  `json:"failed,omitempty"`    // why the primary cannot serve it
+}
+
 // RemovedVolume is a volume whose data some masters have not deleted yet. The row is removed with the last of them.
 type RemovedVolume struct {
 	Meta

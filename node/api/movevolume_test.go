@@ -1,0 +1,50 @@
+package api_test
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"testing"
+
+	"appliance/node/api"
+	"appliance/raft/command"
+	"appliance/raft/model"
+	"appliance/raft/state"
+)
+
+// reported is what the primaries of volumes report.
+type reported struct {
+	api.Volumes
+	status map[string]model.VolumeStatus
+}
+
+func (r reported) Status(context.Context) map[string]model.VolumeStatus { return r.status }
+
+// An older copy is used only on request, and never in the place of a volume that works.
+func TestMoveVolumeToAnOlderCopy(t *testing.T) {
+	h := newFixture(t)
+	h.Node("mm2", "192.0.2.2", model.RoleMaster)
+	var nodes []command.NodeLevel
+	for n := range state.Nodes.All(h.Store.Snapshot()) {
+		nodes = append(nodes, command.NodeLevel{Node: n.ID, Level: command.Speaks})
+	}
+	h.Must(&command.RaiseLevel{Level: command.Speaks, Nodes: nodes},
+		&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}}})
+	for _, c := range []struct {
+		failed, risk string
+		want         int
+	}{
+		{"", api.RiskLoseWrites, http.StatusConflict},
+		{"its data is gone", "", http.StatusConflict},
+		{"its data is gone", "yes", http.StatusBadRequest},
+		{"its data is gone", api.RiskLoseWrites, http.StatusOK},
+	} {
+		h.server.Volumes = reported{status: map[string]model.VolumeStatus{"data": {Failed: c.failed}}}
+		if resp := h.call(t, http.MethodPost, "/volumes/move", `{"name": "data", "to": "mm2", "acceptRisk": "`+c.risk+`"}`, nil); resp.StatusCode != c.want {
+			t.Errorf("%+v: %d", c, resp.StatusCode)
+		}
+	}
+	if v := state.Volumes.Get(h.Store.Snapshot(), "data"); v.Primary != "id-mm2" || v.Term == 0 || !slices.Equal(v.InSync, []string{"id-mm2"}) {
+		t.Errorf("%+v", v)
+	}
+}

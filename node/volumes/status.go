@@ -1,0 +1,160 @@
+package volumes
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"os"
+	"path/filepath"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"appliance/node/doctor"
+	"appliance/raft/durable"
+	"appliance/raft/model"
+	"appliance/raft/state"
+	"appliance/raft/wire"
+)
+
+// mark is an empty file, which says that this node has had the data of a volume. It is not below the directory of
+// volumes, which may be on a disk of its own. The cluster's state does not tell a new volume from a lost one.
+func (v *Service) mark(identity string) string { return filepath.Join(v.Node.Dir("served"), identity) }
+
+// had reports whether an app may have written to a volume on this node.
+func (v *Service) had(identity string) bool {
+	_, err := os.Stat(v.mark(identity))
+	return !errors.Is(err, os.ErrNotExist)
+}
+
+// remember must be called before apps can use a volume.
+func (v *Service) remember(identity string) error {
+	if v.had(identity) {
+		return nil
+	}
+	if err := os.MkdirAll(filepath.Dir(v.mark(identity)), 0o700); err != nil {
+		return err
+	}
+	return errors.Join(durable.Write(v.mark(identity), nil), durable.SyncDir(v.Node.Data))
+}
+
+// forget is called for a volume that was removed.
+func (v *Service) forget(identity string) error {
+	v.failures.Delete(identity)
+	return os.RemoveAll(v.mark(identity))
+}
+
+// gone is the error for a volume whose directory is missing.
+func (v *Service) gone(vol *model.Volume) error {
+	fix := "mount its disk or put the directory back"
+	if len(vol.Members) > 1 {
+		fix += "; or continue with the older copy of another master: appliance volumes move " + vol.Name + " MASTER --accept-risk=lose-writes"
+	}
+	return model.Errorf(model.CodeUnavailable, "its data is gone").Because("%s is missing", filepath.Join(v.Node.Dir("volumes"), vol.Identity())).
+		Try("%s; or give the data up: stop its apps, then appliance volumes rm %s", fix, vol.Name)
+}
+
+// noteFailure records the result of an attempt to serve a volume.
+func (v *Service) noteFailure(identity string, err error) {
+	if err == nil {
+		v.failures.Delete(identity)
+	} else {
+		v.failures.Store(identity, err)
+	}
+}
+
+// failure returns why this master cannot serve a volume whose primary it is, and what to do. It does not wait for
+// the disk.
+func (v *Service) failure(identity string) (why, fix string) {
+	err := v.server.Err(identity)
+	if last, ok := v.failures.Load(identity); ok && err == nil {
+		err = last.(error)
+	}
+	var known *model.Error
+	switch {
+	case err == nil:
+		return "", ""
+	case errors.As(err, &known):
+		return known.What + ": " + known.Why, known.Fix
+	}
+	return err.Error(), "see whether the disk works and has space: dmesg, df; then: systemctl restart appliance"
+}
+
+// faults returns the volumes that this master should serve, but cannot.
+func (v *Service) faults(snap *state.Snapshot) (out []doctor.VolumeFault) {
+	for vol := range served(snap) {
+		if vol.Primary != v.Node.ID {
+			v.failures.Delete(vol.Identity())
+		} else if why, fix := v.failure(vol.Identity()); why != "" {
+			out = append(out, doctor.VolumeFault{Name: vol.Name, Why: why, Fix: fix})
+		}
+	}
+	return out
+}
+
+// Faults returns what faults has found last.
+func (v *Service) Faults() []doctor.VolumeFault {
+	if last := v.faulty.Load(); last != nil {
+		return *last
+	}
+	return nil
+}
+
+// PathStatus is the path of ServeStatus on every master.
+const PathStatus = "/rpc/volume/status"
+
+// maxStatus limits its response, in bytes.
+const maxStatus = 4 << 20
+
+// ServeStatus returns the status of the volumes whose primary this master is, by identity.
+func (v *Service) ServeStatus(w http.ResponseWriter, _ *http.Request) {
+	out := map[string]model.VolumeStatus{}
+	for vol := range served(v.Store.Snapshot()) {
+		if vol.Primary != v.Node.ID {
+			continue
+		}
+		if why, _ := v.failure(vol.Identity()); why != "" { // then Stats may hang
+			out[vol.Identity()] = model.VolumeStatus{Failed: why}
+		} else if s, err := v.server.Stats(vol.Identity()); err == nil {
+			out[vol.Identity()] = model.VolumeStatus{Failed: s.Failed, UsedBytes: &s.Bytes}
+		}
+	}
+	_ = json.NewEncoder(w).Encode(out) // the caller notices a truncated one
+}
+
+// Status asks the primaries for the status of their volumes, by identity. Those of masters that do not respond in
+// time, or are of an older release, are missing.
+func (v *Service) Status(ctx context.Context) map[string]model.VolumeStatus {
+	snap := v.Store.Snapshot()
+	out, asked := map[string]model.VolumeStatus{}, map[string]bool{}
+	var mu sync.Mutex
+	var all errgroup.Group
+	for vol := range served(snap) {
+		n := state.Nodes.Get(snap, vol.Primary)
+		if n == nil || asked[n.ID] || !v.Alive(n.ID) {
+			continue
+		}
+		asked[n.ID] = true
+		all.Go(func() error {
+			var got map[string]model.VolumeStatus
+			raw, _, err := v.fetch(ctx, "https://"+wire.WithPort(n.Addr)+PathStatus, maxStatus)
+			if err == nil {
+				err = json.Unmarshal(raw, &got)
+			}
+			if err != nil {
+				return fmt.Errorf("%s: %w", n.Name, err)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			maps.Copy(out, got)
+			return nil
+		})
+	}
+	if err := all.Wait(); err != nil {
+		v.Log.Debug("the status of volumes is not known", "err", err)
+	}
+	return out
+}

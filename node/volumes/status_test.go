@@ -1,0 +1,71 @@
+package volumes
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"appliance/raft/command"
+	"appliance/raft/command/commandtest"
+	"appliance/raft/model"
+)
+
+// Apps must not start on an empty volume in the place of theirs, and it must not replace the copies of other masters.
+func TestMissingDirectoryIsNoNewVolume(t *testing.T) {
+	for name, term := range map[string]uint64{"it was served here": 0, "after a failover": 7} {
+		t.Run(name, func(t *testing.T) {
+			c := commandtest.New()
+			c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}},
+				&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}}})
+			dir, snap := t.TempDir(), c.Store.Snapshot()
+			before := storage(t, c, "id-mm1", dir)
+			if !before.adopt(t.Context(), snap) || before.server.Close() != nil {
+				t.Fatal("not created")
+			}
+			here, aside := filepath.Join(dir, "data@1"), filepath.Join(t.TempDir(), "aside")
+			if err := os.Rename(here, aside); err != nil {
+				t.Fatal(err)
+			}
+			if term > 0 {
+				c = commandtest.New()
+				c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}},
+					&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Term: term}})
+				snap = c.Store.Snapshot()
+			}
+			v := storage(t, c, "id-mm1", dir)
+			if term == 0 {
+				v.Node.Data = before.Node.Data
+			}
+			if v.adopt(t.Context(), snap) || len(v.server.Volumes()) > 0 {
+				t.Fatal("an empty volume was created")
+			}
+			if f := v.faults(snap); len(f) != 1 || !strings.Contains(f[0].Why, "data@1 is missing") || !strings.Contains(f[0].Fix, "appliance volumes rm data") {
+				t.Errorf("%+v", f)
+			}
+			if err := os.Rename(aside, here); err != nil {
+				t.Fatal(err)
+			}
+			if !v.adopt(t.Context(), snap) || len(v.faults(snap)) > 0 {
+				t.Errorf("when it is back: %+v", v.faults(snap))
+			}
+		})
+	}
+}
+
+func TestStoppedVolumeWithOneCopyIsReported(t *testing.T) {
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	vol := model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1"}}
+	c.Must(&command.PutVolume{Volume: vol})
+	status := func() model.VolumeStatus { return all["mm2"].Status(t.Context())["data@1"] }
+	eventually(t, "served", func() bool { return all["mm1"].write(t, &vol, "a", []byte("12345")) == nil })
+	if s := status(); s.Failed != "" || s.UsedBytes == nil || *s.UsedBytes != 5 {
+		t.Errorf("%+v", s)
+	}
+	defer breakDisk(t, all["mm1"], false)()
+	lost := make(chan error, 1)
+	go func() { lost <- all["mm1"].write(t, &vol, "b", []byte("x")) }()
+	t.Cleanup(func() { <-lost })
+	eventually(t, "reported", func() bool { return status().Failed != "" && len(all["mm1"].Faults()) == 1 })
+}
