@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"iter"
 	"net"
 	"os"
 	"path/filepath"
@@ -38,7 +39,8 @@ var errBusy = errors.New("this node serves the volume, or another primary is bei
 func (s *Server) place(name string) *place {
 	p := s.places[name]
 	if p == nil {
-		p = &place{copy: copies.New(filepath.Join(s.dir, name), s.storeOptions, s.o.Log)}
+		options := func(file []byte) (store.Options, error) { return s.storeOptions(name, file) }
+		p = &place{copy: copies.New(filepath.Join(s.dir, name), options, s.o.Log)}
 		s.places[name] = p
 	}
 	return p
@@ -56,9 +58,13 @@ func (s *Server) silence(name string, change func(*place)) *place {
 	return p
 }
 
-func (s *Server) storeOptions(file []byte) (store.Options, error) {
+func (s *Server) storeOptions(name string, file []byte) (store.Options, error) {
 	f, err := decodeVolumeFile(file)
-	return store.Options{Log: s.o.Log, Now: s.o.Now, Reserve: s.o.Reserve, Checkpoint: s.o.Checkpoint, MaxBytes: f.Options.MaxBytes}, err
+	o := store.Options{Log: s.o.Log, Now: s.o.Now, Reserve: s.o.Reserve, Checkpoint: s.o.Checkpoint, MaxBytes: f.Options.MaxBytes}
+	if s.o.Blocks != nil {
+		o.Others = func(ino store.Ino, block uint64) iter.Seq[store.Block] { return s.o.Blocks(name, ino, block) }
+	}
+	return o, err
 }
 
 // Term is the time in which one node serves a volume.
@@ -201,30 +207,35 @@ func (s *Server) Position(name string) (store.Position, error) {
 	return p.copy.Position()
 }
 
-// Block returns a block of a file in this node's copy of a volume.
-func (s *Server) Block(name string, ino store.Ino, block uint64) ([]byte, error) {
-	var v *store.Volume
+// opened returns a volume that this node serves, or its copy if that is open.
+func (s *Server) opened(name string) (*store.Volume, error) {
 	s.mu.Lock()
-	if p := s.places[name]; p != nil {
-		v = p.copy.Open()
+	defer s.mu.Unlock()
+	if x := s.ex[name]; x != nil {
+		return x.vol, nil
 	}
-	s.mu.Unlock()
-	if v == nil {
-		return nil, fmt.Errorf("%w: no copy of %s", ErrNoVolume, name)
+	if p := s.places[name]; p != nil {
+		if v := p.copy.Open(); v != nil {
+			return v, nil
+		}
+	}
+	return nil, fmt.Errorf("%w: no copy of %s", ErrNoVolume, name)
+}
+
+// Block returns a block of a file as this node has it.
+func (s *Server) Block(name string, ino store.Ino, block uint64) (store.Block, error) {
+	v, err := s.opened(name)
+	if err != nil {
+		return store.Block{}, err
 	}
 	return v.Block(ino, block)
 }
 
-// Scrub reads all data of a volume that this node serves, slowly, and repairs what is damaged.
-func (s *Server) Scrub(ctx context.Context, name string) error {
-	x, err := s.export(name)
+// Scrub checks and repairs this node's data of a volume, see store.Volume.Scrub. It ends when that is closed.
+func (s *Server) Scrub(ctx context.Context, name string, every time.Duration) error {
+	v, err := s.opened(name)
 	if err != nil {
 		return err
 	}
-	return x.vol.Scrub(ctx, x.mend)
-}
-
-// mend repairs damage of a file that was just found, and reports whether a retry makes sense.
-func (x *export) mend(ino store.Ino) bool {
-	return x.o.Block != nil && x.vol.Mend(ino, func(block uint64) ([]byte, error) { return x.o.Block(x.name, ino, block) })
+	return v.Scrub(ctx, every)
 }

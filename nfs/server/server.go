@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"iter"
 	"log/slog"
 	"maps"
 	"net"
@@ -57,8 +58,8 @@ type Options struct {
 	// Copies returns what the primary of a volume needs to keep copies of it. Then a volume is served after
 	// Lead only. nil: all volumes are served from the start, and have no copies.
 	Copies func(volume string) copies.Config
-	// Block returns a block of a volume's file from another copy, see store.Volume.Block; nil: there is none.
-	Block func(volume string, ino store.Ino, block uint64) ([]byte, error)
+	// Blocks is store.Options.Others for every volume; nil: there are no other copies.
+	Blocks func(volume string, ino store.Ino, block uint64) iter.Seq[store.Block]
 	// Delegate returns whether a client may have a volume for itself. Every node that may serve the volume later
 	// must know delegations. nil: it may.
 	Delegate func() bool
@@ -233,16 +234,18 @@ func (s *Server) missing(name string) error {
 	return fmt.Errorf("%w: %s", ErrNoVolume, name)
 }
 
-// Damaged lists damaged files of volumes, and volumes that cannot be opened.
+// Damaged lists damaged files of volumes and copies, and volumes that cannot be opened.
 func (s *Server) Damaged() (out []store.Damage) {
 	s.mu.Lock()
-	open := slices.Collect(maps.Values(s.ex))
+	names := slices.Collect(maps.Keys(s.places))
 	for name, err := range s.bad {
 		out = append(out, store.Damage{File: filepath.Join(s.dir, name), Why: err.Error(), Fix: "restore the volume from a backup, then start the node again"})
 	}
 	s.mu.Unlock()
-	for _, x := range open {
-		out = append(out, x.vol.Damaged()...)
+	for _, name := range names {
+		if v, err := s.opened(name); err == nil {
+			out = append(out, v.Damaged()...)
+		}
 	}
 	slices.SortFunc(out, func(a, b store.Damage) int { return strings.Compare(a.File, b.File) })
 	return out

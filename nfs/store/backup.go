@@ -1,6 +1,7 @@
 package store
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"encoding/binary"
@@ -31,7 +32,7 @@ var errOutrun = errors.New("the volume changes faster than it can be copied: the
 // It consists of the inode table, the data files as they are while they are read, and the log since
 // the table was encoded. After a crash the disk has the same: data with some of the later changes.
 // So Open makes the volume from the copy as it does after a crash. Until Backup returns, the log is
-// kept.
+// kept. Blocks that are damaged and cannot be repaired are damaged in the copy, too.
 func (v *Volume) Backup(put Part) error {
 	table, sizes, h := v.hold()
 	defer h.Release()
@@ -39,9 +40,18 @@ func (v *Volume) Backup(put Part) error {
 	if err := put(snapshotName, int64(len(head)+len(table)), io.MultiReader(bytes.NewReader(head), bytes.NewReader(table))); err != nil {
 		return err
 	}
+	var lost []byte
 	for _, ino := range slices.Sorted(maps.Keys(sizes)) {
 		r := &dataReader{v: v, ino: ino, left: sizes[ino]}
 		if err := put(dataName(ino), int64(r.left), r); err != nil {
+			return err
+		}
+		for _, l := range r.lost {
+			lost = fmt.Appendln(lost, ino, l.from, l.to)
+		}
+	}
+	if len(lost) > 0 {
+		if err := put(lostName, int64(len(lost)), bytes.NewReader(lost)); err != nil {
 			return err
 		}
 	}
@@ -132,13 +142,21 @@ func (v *Volume) droppable(last uint64) uint64 {
 }
 
 // dataReader reads the first bytes of a file, verified, and zeros where it is shorter by now: the
-// log has the reason.
+// log has the reason. It repairs damaged blocks, or returns them as they are.
 type dataReader struct {
 	v    *Volume
 	ino  Ino
 	off  uint64
 	left uint64
+
+	lost   []blockRange // that could not be repaired
+	failed int          // attempts to repair
 }
+
+type blockRange struct{ from, to uint64 }
+
+// maxLost limits the ranges of a file. The last one may include blocks that are not damaged.
+const maxLost = 256
 
 func (r *dataReader) Read(buf []byte) (int, error) {
 	if r.left == 0 {
@@ -148,14 +166,54 @@ func (r *dataReader) Read(buf []byte) (int, error) {
 		return 0, err
 	}
 	buf = buf[:min(uint64(len(buf)), r.left)]
-	n, _, _, err := r.v.Read(r.ino, r.off, buf)
-	if err != nil && !errors.Is(err, syscall.ESTALE) {
+	err := r.fill(r.off, buf, r.v.files.read)
+	if isDamage(err) {
+		err = r.salvage(r.off, buf)
+	}
+	if err != nil {
 		return 0, err
 	}
-	clear(buf[n:])
 	r.off += uint64(len(buf))
-	r.left -= uint64(len(buf))
+	if r.left -= uint64(len(buf)); r.left == 0 {
+		r.v.files.forget(r.ino)
+	}
 	return len(buf), nil
+}
+
+func (r *dataReader) fill(off uint64, buf []byte, read readFunc) error {
+	n, _, _, err := r.v.readWith(r.ino, off, buf, read)
+	clear(buf[n:])
+	if errors.Is(err, syscall.ESTALE) && !errors.Is(err, ErrFailed) {
+		return nil
+	}
+	return err
+}
+
+// salvage fills buf block by block.
+func (r *dataReader) salvage(off uint64, buf []byte) error {
+	for len(buf) > 0 {
+		block, part := off/sumBlock, buf[:min(uint64(len(buf)), sumBlock-off%sumBlock)]
+		err := r.fill(off, part, r.v.files.read)
+		if isDamage(err) && r.failed < maxDamageOfFile { // each attempt may wait for other nodes
+			if r.v.mend(r.ino, block) != nil {
+				r.failed++
+			}
+			err = r.fill(off, part, r.v.files.read)
+		}
+		if isDamage(err) {
+			if n := len(r.lost); n == maxLost || n > 0 && r.lost[n-1].to >= block {
+				r.lost[n-1].to = block + 1
+			} else {
+				r.lost = append(r.lost, blockRange{block, block + 1})
+			}
+			err = r.fill(off, part, r.v.files.fill)
+		}
+		if err != nil {
+			return err
+		}
+		off, buf = off+uint64(len(part)), buf[len(part):]
+	}
+	return nil
 }
 
 func dataName(ino Ino) string { return "data/" + strconv.FormatUint(uint64(ino), 10) }
@@ -165,6 +223,9 @@ func dataName(ino Ino) string { return "data/" + strconv.FormatUint(uint64(ino),
 func RestorePart(dir, name string, r io.Reader) error {
 	if ino, ok := DataOf(name); ok {
 		return newFiles(dir).restore(ino, r)
+	}
+	if name == lostName {
+		return newFiles(dir).restoreLost(bufio.NewReader(r))
 	}
 	if name != snapshotName && (!strings.HasPrefix(name, "wal-") || strings.Contains(name, "/")) {
 		return fmt.Errorf("the backup has an unknown file %q", name)
@@ -195,6 +256,35 @@ func (fs *files) restore(ino Ino, r io.Reader) error {
 		err = nil
 	}
 	return errors.Join(err, d.Close())
+}
+
+// lostName is the part of a backup that lists damaged blocks, if there are any. It follows the data files, and has lines
+// with an inode, a first block, and the one after the last.
+const lostName = "lost"
+
+// restoreLost gives these blocks sumLost.
+func (fs *files) restoreLost(r *bufio.Reader) error {
+	for {
+		var ino Ino
+		var from, to uint64
+		if _, err := r.Peek(1); err == io.EOF {
+			return nil
+		}
+		if _, err := fmt.Fscanln(r, &ino, &from, &to); err != nil {
+			return fmt.Errorf("the list of damaged blocks: %w", err)
+		}
+		s, err := os.OpenFile(fs.sumPath(ino), os.O_WRONLY, 0)
+		if err != nil {
+			return err
+		}
+		size, err := s.Seek(0, io.SeekEnd)
+		for ; err == nil && from < min(to, uint64(size)/sumLen); from++ {
+			_, err = s.WriteAt(binary.BigEndian.AppendUint32(nil, sumLost), int64(from*sumLen))
+		}
+		if err := errors.Join(err, s.Sync(), s.Close()); err != nil {
+			return err
+		}
+	}
 }
 
 // NewData is a data file of a volume that is being made. It is written from its beginning, or over what is left of

@@ -125,7 +125,9 @@ func (v *Volume) load() error {
 	if err := os.Remove(filepath.Join(v.dir, spareName)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	_, err = replay(v.dir, t.lsn, v.redo)
+	_, err = replay(v.dir, t.lsn, func(r *Record) error { return v.redo(r, false) })
+	v.lostAt.Store(t.lsn)
+	v.recallScrub()
 	return err
 }
 
@@ -141,27 +143,52 @@ func readSnapshot(dir string) (*Table, error) {
 	return DecodeTable(body[4:])
 }
 
-// redo applies one record to table and data files. It is idempotent.
-func (v *Volume) redo(r *Record) error {
-	n := v.t.inodes[r.Ino]
-	if n != nil && n.Kind == proto.Reg {
-		if err := v.redoData(n, r); err != nil {
+// redo applies a durable record to table and data files. It is idempotent. For verify see staysDamaged.
+func (v *Volume) redo(r *Record, verify bool) error {
+	if n := v.t.inodes[r.Ino]; n != nil && n.Kind == proto.Reg {
+		f := v.files.acquire(n.Ino)
+		defer v.files.release(f)
+		f.mu.Lock() // on a copy, checkpoints and scrubs read the file
+		defer f.mu.Unlock()
+		if err := v.redoData(n, f, r, verify); err != nil {
 			return err
 		}
 	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
 	return v.t.Apply(r)
 }
 
-func (v *Volume) redoData(n *inode, r *Record) error {
-	f := v.files.acquire(n.Ino)
-	defer v.files.release(f)
+func (v *Volume) redoData(n *inode, f *file, r *Record, verify bool) (err error) {
+	damaged := func(at uint64) (stays bool) { // the block that the record divides there
+		if at%sumBlock != 0 && err == nil {
+			stays, err = v.staysDamaged(n, f, at/sumBlock, r.LSN, verify)
+		}
+		return stays
+	}
 	switch {
 	case r.Op == OpWrite:
-		v.files.changed(f, r.Off, uint64(len(r.Data)))
+		from, to := r.Off, r.Off+uint64(len(r.Data))
+		if damaged(from) {
+			from += sumBlock - from%sumBlock
+		}
+		if to < n.Size && damaged(to) {
+			to -= to % sumBlock
+		}
+		if err != nil {
+			return err
+		}
+		v.files.changed(f, from, to-min(from, to))
 		return v.files.write(n.Ino, f, n.Size, r.Off, r.Data)
 	case r.Op == OpSetAttr && r.Set.Mask.Has(proto.AttrSize):
-		if r.Set.Size < n.Size {
-			v.files.cut(f, r.Set.Size)
+		if from := r.Set.Size; from < n.Size {
+			if damaged(from) {
+				from += sumBlock
+			}
+			if err != nil {
+				return err
+			}
+			v.files.cut(f, from)
 		}
 		return v.files.truncate(n.Ino, f, n.Size, min(n.Size, r.Set.Size))
 	case r.Op == OpFree:

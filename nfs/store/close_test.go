@@ -15,7 +15,7 @@ func TestClosedVolumeTouchesNoFiles(t *testing.T) {
 		"seek":  func(v *Volume, ino Ino) error { _, _, err := v.Seek(ino, 0, true); return err },
 		"write": func(v *Volume, ino Ino) error { _, err := v.Write(ino, 1, []byte("x"), true, Origin{}); return err },
 		"punch": func(v *Volume, ino Ino) error { _, err := v.Deallocate(ino, 0, 1); return err },
-		"scrub": func(v *Volume, _ Ino) error { return v.Scrub(t.Context(), func(Ino) bool { return false }) },
+		"scrub": func(v *Volume, _ Ino) error { return v.Scrub(t.Context(), 0) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()

@@ -12,8 +12,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"sync"
-
-	"appliance/nfs/proto"
 )
 
 // Position is a place in a volume's log: the last record before it. Equal positions have equal
@@ -232,27 +230,10 @@ func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err er
 		defer v.adopting.RUnlock()
 		err := v.Err() // then earlier records may be missing
 		for i := 0; err == nil && i < len(records); i++ {
-			err = v.stopAfter(v.take(records[i]))
+			err = v.stopAfter(v.redo(records[i], true))
 		}
 		return err
 	}, nil
-}
-
-// take applies a durable record to the data files and the table.
-func (v *Volume) take(r *Record) error {
-	if n := v.t.inodes[r.Ino]; n != nil && n.Kind == proto.Reg {
-		f := v.files.acquire(n.Ino)
-		f.mu.Lock() // a checkpoint may compute checksums
-		err := v.redoData(n, r)
-		f.mu.Unlock()
-		v.files.release(f)
-		if err != nil {
-			return err
-		}
-	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.t.Apply(r)
 }
 
 // appendHead appends what precedes a record's body in the log.

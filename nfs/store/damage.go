@@ -1,18 +1,12 @@
 package store
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
-
-	"appliance/nfs/proto"
-	"appliance/raft/sleep"
 )
 
 // Limits of Damaged. Further damage is reported when it is read again.
@@ -30,6 +24,11 @@ type damagedError struct {
 func (e *damagedError) Unwrap() error { return syscall.EIO }
 func (e *damagedError) Error() string { return e.File + " is damaged: " + e.Why + ": " + e.Fix }
 
+func isDamage(err error) bool {
+	var damaged *damagedError
+	return errors.As(err, &damaged)
+}
+
 // Damage describes a file with a wrong checksum.
 type Damage struct{ File, Why, Fix string }
 
@@ -44,7 +43,7 @@ func (fs *files) damage(ino Ino, blocks ...uint64) Damage {
 		"write them again from a backup, or, to accept the present content, stop the node and remove " + fs.sumPath(ino)}
 }
 
-// Damaged lists the files in which damaged blocks were found that are still damaged.
+// Damaged lists the files in which damaged blocks were found that are still damaged, and cannot be repaired.
 func (v *Volume) Damaged() (out []Damage) {
 	for ino, f := range v.files.damagedFiles() {
 		if blocks := v.recheckDamage(ino, f); len(blocks) > 0 {
@@ -56,10 +55,11 @@ func (v *Volume) Damaged() (out []Damage) {
 	return out
 }
 
-// recheckDamage reads the damaged blocks of a file again and forgets the repaired ones.
+// recheckDamage reads the damaged blocks of a file again, repairs them up to the first for which that fails, and
+// forgets the repaired ones.
 func (v *Volume) recheckDamage(ino Ino, f *file) (out []uint64) {
 	for _, b := range v.files.damagedBlocks(f) {
-		if _, _, _, err := v.Read(ino, b*sumBlock, make([]byte, 1)); errors.Is(err, syscall.EIO) {
+		if _, _, _, err := v.Read(ino, b*sumBlock, make([]byte, 1)); isDamage(err) && (len(out) > 0 || v.mend(ino, b) != nil) {
 			out = append(out, b)
 		} else {
 			v.files.removeDamage(f, b)
@@ -106,86 +106,108 @@ func (fs *files) damagedBlocks(f *file) []uint64 {
 	return slices.Clone(f.damaged)
 }
 
-// Mend repairs the known damage of a file with blocks of another copy, which fetch returns: 4 KiB, with zeros
-// after the end of the file. A block is used only if it has the checksum of the lost one. It reports whether
-// anything was repaired.
-func (v *Volume) Mend(ino Ino, fetch func(block uint64) ([]byte, error)) (mended bool) {
-	a, err := v.Attr(ino)
-	if err != nil {
-		return false
-	}
+// Mend repairs the known damage of a file with blocks of other copies. It reports whether anything was repaired.
+func (v *Volume) Mend(ino Ino) (mended bool) {
 	f := v.files.acquire(ino)
 	defer v.files.release(f)
 	for _, b := range v.files.damagedBlocks(f) {
-		data, err := fetch(b)
-		if err == nil {
-			err = v.files.mend(ino, f, a.Size, b, data)
-		}
-		if err != nil {
+		if err := v.mend(ino, b); err != nil {
 			v.o.Log.Warn("volume: a damaged block cannot be repaired", "file", v.files.path(ino), "block", b, "err", err)
-			continue
+		} else {
+			mended = true
 		}
-		v.o.Log.Info("volume: repaired a damaged block", "file", v.files.path(ino), "block", b)
-		mended = true
 	}
 	return mended
 }
 
-func (fs *files) mend(ino Ino, f *file, size, block uint64, data []byte) error {
+// mend repairs one block.
+func (v *Volume) mend(ino Ino, block uint64) error {
+	err := errors.New("no other copy has it")
+	if v.o.Others == nil {
+		return err
+	}
+	for other := range v.o.Others(ino, block) {
+		if err = v.replaceBlock(ino, block, other); err == nil {
+			v.o.Log.Info("volume: repaired a damaged block", "file", v.files.path(ino), "block", block)
+			break
+		}
+	}
+	return err
+}
+
+// replaceBlock uses the block of another copy if it has the checksum of the damaged one. If that is not known, the
+// other copy must be at a position of this log since which the block has not changed.
+func (v *Volume) replaceBlock(ino Ino, block uint64, other Block) error {
+	f := v.files.acquire(ino)
+	defer v.files.release(f)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	sums, _, err := fs.sumsOf(ino, f, block, block+1)
+	a, err := v.Attr(ino)
 	if err != nil {
 		return err
 	}
-	at := block * sumBlock
-	if len(data) != sumBlock || sums[0] != sumOf(data) || at >= size {
-		return errors.New("the other copy has other data")
-	}
-	if err := fs.write(ino, f, size, at, data[:min(sumBlock, size-at)]); err != nil {
+	sums, _, err := v.files.sumsOf(ino, f, block, block+1)
+	if err != nil {
 		return err
 	}
-	fs.removeDamage(f, block)
+	at, sum, now := block*sumBlock, sumOf(other.Data), v.Position()
+	current := other.At.Epoch == now.Epoch && other.At.LSN <= now.LSN && other.At.LSN >= max(1, v.lostAt.Load())
+	if len(other.Data) != sumBlock || at >= a.Size || sums[0] != sum && (sums[0] != sumLost || !current) {
+		return errors.New("the other copy has other data")
+	}
+	h, err := v.files.handle(ino, f, a.Size, true)
+	if err != nil {
+		return err
+	}
+	v.files.markDirty(f) // the file may be new
+	if _, err := h.WriteAt(other.Data[:min(sumBlock, a.Size-at)], int64(at)); err != nil {
+		return err
+	}
+	if err := h.Sync(); err != nil { // the log does not have it
+		return v.fail(err)
+	}
+	if err := v.files.setSum(ino, f, block, sum); err != nil {
+		return err
+	}
+	v.files.removeDamage(f, block)
 	return nil
 }
 
-// Block returns what Mend needs of another copy.
-func (v *Volume) Block(ino Ino, block uint64) ([]byte, error) {
-	data := make([]byte, sumBlock)
-	_, _, _, err := v.Read(ino, block*sumBlock, data)
-	return data, err
+// Block is what Mend needs of another copy.
+type Block struct {
+	Data []byte   // 4 KiB, with zeros after the end of the file
+	At   Position // of that copy when it had this data; zero: not known
 }
 
-const (
-	scrubPiece = 1 << 20
-	scrubPause = 50 * time.Millisecond // after each piece, so that the disk has time for others
-)
+// Block returns a block for another copy.
+func (v *Volume) Block(ino Ino, block uint64) (Block, error) {
+	b := Block{Data: make([]byte, sumBlock)}
+	_, _, _, err := v.readWith(ino, block*sumBlock, b.Data, func(ino Ino, f *file, size, off uint64, buf []byte) error {
+		b.At = v.Position()
+		return v.files.read(ino, f, size, off, buf)
+	})
+	if err != nil {
+		return b, err
+	}
+	return b, v.Wait(b.At.LSN) // so the copies of a primary have got that far
+}
 
-// Scrub reads all data once, slowly, so that damage is found while other copies are good. mend is called for a
-// damaged file, and returns whether it has repaired anything.
-func (v *Volume) Scrub(ctx context.Context, mend func(Ino) bool) error {
-	v.mu.RLock()
-	var all []Ino
-	for ino, n := range v.t.inodes {
-		if n.Kind == proto.Reg && n.Size > 0 {
-			all = append(all, ino)
-		}
+// staysDamaged is called before a record of the log changes a part of a block, with the file's mu held. A copy cannot
+// refuse that as the primary does, see guard. So a damaged block gets sumLost instead of a new checksum. verify is
+// false after a crash, when the block may have the change already.
+func (v *Volume) staysDamaged(n *inode, f *file, block, lsn uint64, verify bool) (bool, error) {
+	sums, _, err := v.files.sumsOf(n.Ino, f, block, block+1)
+	if err != nil || sums[0] == 0 || sums[0] != sumLost && !verify {
+		return false, err
 	}
-	v.mu.RUnlock()
-	buf := make([]byte, scrubPiece)
-	for _, ino := range all {
-		for off := uint64(0); ; off += scrubPiece {
-			_, eof, _, err := v.Read(ino, off, buf)
-			for errors.Is(err, syscall.EIO) && ctx.Err() == nil && mend(ino) {
-				_, eof, _, err = v.Read(ino, off, buf)
-			}
-			if err := cmp.Or(v.Err(), sleep.For(ctx, scrubPause)); err != nil {
-				return err
-			}
-			if eof || errors.Is(err, syscall.ESTALE) { // removed meanwhile
-				break
-			}
-		}
+	err = v.files.read(n.Ino, f, n.Size, block*sumBlock, make([]byte, sumBlock))
+	if !isDamage(err) {
+		return false, err
 	}
-	return nil
+	_ = v.handleError(f, err) // it only records damage
+	v.lostAt.Store(lsn)
+	if sums[0] == sumLost {
+		return true, nil
+	}
+	return true, v.files.setSum(n.Ino, f, block, sumLost)
 }

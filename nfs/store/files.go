@@ -90,6 +90,17 @@ func (fs *files) release(f *file) {
 	}
 }
 
+// forget drops what is known about a file if nothing depends on it. Otherwise to read all files would make the table
+// large, and closeIdle and checkpoints slow.
+func (fs *files) forget(ino Ino) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	if f := fs.byNo[ino]; f != nil && f.users == 0 && !f.dirty && f.stale.empty() && len(f.damaged) == 0 && fs.behind[ino] == nil {
+		fs.closeFile(f)
+		delete(fs.byNo, ino)
+	}
+}
+
 // closeIdle closes idle files until at most half the limit is open. Called with mu held.
 func (fs *files) closeIdle() {
 	for _, f := range fs.byNo {

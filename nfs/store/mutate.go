@@ -177,6 +177,13 @@ func (v *Volume) handleError(f *file, err error) error {
 // Read fills buf from off. It returns the number of bytes, and whether they reach the end of the
 // file.
 func (v *Volume) Read(ino Ino, off uint64, buf []byte) (n int, eof bool, settled uint64, err error) {
+	return v.readWith(ino, off, buf, v.files.read)
+}
+
+type readFunc func(ino Ino, f *file, size, off uint64, buf []byte) error
+
+// readWith is Read with a function that gets the data, while nobody changes the file.
+func (v *Volume) readWith(ino Ino, off uint64, buf []byte, read readFunc) (n int, eof bool, settled uint64, err error) {
 	f := v.files.acquire(ino)
 	defer v.files.release(f)
 	unlock, err := v.files.lockToRead(ino, f)
@@ -198,7 +205,7 @@ func (v *Volume) Read(ino Ino, off uint64, buf []byte) (n int, eof bool, settled
 		return 0, true, a.Settled, nil
 	}
 	n = int(min(uint64(len(buf)), a.Size-off))
-	if err := v.handleError(f, v.files.read(ino, f, a.Size, off, buf[:n])); err != nil {
+	if err := v.handleError(f, read(ino, f, a.Size, off, buf[:n])); err != nil {
 		return 0, false, 0, err
 	}
 	return n, off+uint64(n) == a.Size, a.Settled, nil

@@ -23,8 +23,9 @@ import (
 // record. See Volume.Write.
 const (
 	sumBlock  = 4 << 10
-	sumBlocks = 64 // are read at once for a checkpoint
-	sumLen    = 4  // 0: no checksum, for a hole or for data of older releases
+	sumBlocks = 64         // are read at once for a checkpoint
+	sumLen    = 4          // 0: no checksum, for a hole or for data of older releases
+	sumLost   = 0x6c6f7374 // of a damaged block whose checksum is not known; all releases find it wrong
 	sumsDir   = "sums"
 	// sumsName is the file that contains the LSN up to which the checksums are valid. A release
 	// without checksums does not update it, so the checksums that it leaves behind are recognized as
@@ -165,6 +166,16 @@ func (fs *files) tempSums(ino Ino, f *file, create bool) (s *os.File, release fu
 	}
 	s, err = fs.openSums(ino, f, create)
 	return s, func() { s.Close() }, err
+}
+
+// setSum durably replaces the checksum of a block that has one. Called with the file's mu held.
+func (fs *files) setSum(ino Ino, f *file, block uint64, sum uint32) error {
+	s, err := fs.sumFile(ino, f)
+	if err != nil {
+		return err
+	}
+	_, err = s.WriteAt(binary.BigEndian.AppendUint32(nil, sum), int64(block*sumLen))
+	return errors.Join(err, s.Sync())
 }
 
 func (fs *files) sumPath(ino Ino) string {

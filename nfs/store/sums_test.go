@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"iter"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -488,8 +489,8 @@ func TestDamageIsMendedFromAnotherCopy(t *testing.T) {
 		flip(t, v.files.path(ino), int64(block*sumBlock+5))
 	}
 	fetched := 0
-	fetch := func(block uint64) ([]byte, error) { fetched++; return other.Block(same, block) }
-	if err := v.Scrub(t.Context(), func(ino Ino) bool { return v.Mend(ino, fetch) }); err != nil {
+	v.o.Others = func(_ Ino, block uint64) iter.Seq[Block] { fetched++; return blocksOf(other)(same, block) }
+	if err := v.Scrub(t.Context(), 0); err != nil {
 		t.Fatal(err)
 	}
 	got := make([]byte, len(data))
@@ -505,7 +506,7 @@ func TestDamageIsMendedFromAnotherCopy(t *testing.T) {
 	if _, _, _, err := v.Read(ino, 0, got); !errors.Is(err, syscall.EIO) {
 		t.Fatal(err)
 	}
-	if v.Mend(ino, fetch) {
+	if v.Mend(ino) {
 		t.Error("repaired with other data")
 	}
 }

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -40,6 +42,8 @@ type Options struct {
 	MaxBytes   uint64 // sum of file sizes; 0 means unlimited
 	Mode       uint32 // of a new root directory
 	UID, GID   uint32 // of a new root directory
+	// Others returns a block as other copies have it, see Volume.Block; nil: there are none.
+	Others func(ino Ino, block uint64) iter.Seq[Block]
 
 	openSegment func(string) (syncFile, error)
 }
@@ -57,6 +61,9 @@ type Volume struct {
 	trash []freed // data files to delete; guarded by mu
 	holds holds
 	began Position // of the present epoch
+
+	lostAt atomic.Uint64 // no block with sumLost has changed after this LSN
+	scrub  scrubState
 
 	adopting sync.RWMutex // read-locked while the log has records that are not in the table, see Receive
 

@@ -5,11 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"time"
 
+	"appliance/nfs/server"
 	"appliance/nfs/store"
 	"appliance/node/doctor"
 	"appliance/raft/sleep"
@@ -42,19 +45,27 @@ func (v *Service) Damaged() []doctor.Damage {
 	return nil
 }
 
-// scrubEvery is the interval in which all data of volumes is read to find damage.
-const scrubEvery = 24 * time.Hour
+const (
+	// scrubEvery is the interval in which all data of volumes and copies is read to find damage.
+	scrubEvery = 24 * time.Hour
+	// scrubPoll is how often the node looks for those that are due. They know that across restarts.
+	scrubPoll = 10 * time.Minute
+)
 
-// scrub has the volumes that this node serves checked until ctx ends.
+// scrub has this node's volumes and copies checked until ctx ends.
 func (v *Service) scrub(ctx context.Context) error {
-	for sleep.For(ctx, scrubEvery) == nil {
-		for _, id := range v.server.Serving() {
-			if err := v.server.Scrub(ctx, id); err != nil && ctx.Err() == nil {
-				v.Log.Info("the check of a volume did not end", "volume", id, "err", err)
-			}
-		}
+	for sleep.For(ctx, scrubPoll) == nil {
+		v.scrubDue(ctx)
 	}
 	return nil
+}
+
+func (v *Service) scrubDue(ctx context.Context) {
+	for _, id := range v.server.Volumes() {
+		if err := v.server.Scrub(ctx, id, scrubEvery); err != nil && ctx.Err() == nil && !errors.Is(err, server.ErrNoVolume) {
+			v.Log.Info("the check of a volume did not end", "volume", id, "err", err)
+		}
+	}
 }
 
 // PathBlock is the path of ServeBlock on every master.
@@ -63,25 +74,37 @@ const PathBlock = "/rpc/volume/block"
 // maxBlock limits the answer, in bytes.
 const maxBlock = 64 << 10
 
-// block implements server.Options.Block: it asks the masters with a complete copy.
-func (v *Service) block(identity string, ino store.Ino, block uint64) (data []byte, err error) {
-	snap := v.Store.Snapshot()
-	vol := identified(snap, identity)
-	if vol == nil {
-		return nil, errors.New("the volume was removed")
-	}
-	err = errors.New("no other master has a complete copy")
-	query := url.Values{"id": {identity}, "ino": {strconv.FormatUint(uint64(ino), 10)}, "block": {strconv.FormatUint(block, 10)}}
-	for _, id := range others(vol.InSync, v.Node.ID) {
-		n := state.Nodes.Get(snap, id)
-		if n == nil || !v.Alive(id) {
-			continue
+// positionHeader has the LSN and the epoch of store.Block.At. Older releases do not send it.
+const positionHeader = "Volume-Position"
+
+// blocks implements server.Options.Blocks: it asks the other masters that have a copy. Even an older one has most blocks.
+func (v *Service) blocks(identity string, ino store.Ino, block uint64) iter.Seq[store.Block] {
+	return func(yield func(store.Block) bool) {
+		snap := v.Store.Snapshot()
+		vol := identified(snap, identity)
+		if vol == nil {
+			return
 		}
-		if data, _, err = v.fetch(context.Background(), "https://"+wire.WithPort(n.Addr)+PathBlock+"?"+query.Encode(), maxBlock); err == nil {
-			return data, nil
+		query := url.Values{"id": {identity}, "ino": {strconv.FormatUint(uint64(ino), 10)}, "block": {strconv.FormatUint(block, 10)}}
+		asked := map[string]bool{v.Node.ID: true}
+		for _, id := range slices.Concat(vol.InSync, vol.Members) {
+			n := state.Nodes.Get(snap, id)
+			if n == nil || asked[id] || !v.Alive(id) {
+				continue
+			}
+			asked[id] = true
+			data, header, err := v.fetch(context.Background(), "https://"+wire.WithPort(n.Addr)+PathBlock+"?"+query.Encode(), maxBlock)
+			if err != nil {
+				v.Log.Debug("a master does not have a block", "volume", identity, "node", n.Name, "err", err)
+				continue
+			}
+			b := store.Block{Data: data}
+			_, _ = fmt.Sscan(header.Get(positionHeader), &b.At.LSN, &b.At.Epoch) // else it is not known
+			if !yield(b) {
+				return
+			}
 		}
 	}
-	return nil, err
 }
 
 // fetch returns at most limit bytes of another master's response.
@@ -104,7 +127,7 @@ func (v *Service) fetch(ctx context.Context, address string, limit int64) ([]byt
 	return body, resp.Header, err
 }
 
-// ServeBlock answers block.
+// ServeBlock answers blocks.
 func (v *Service) ServeBlock(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	ino, err := strconv.ParseUint(q.Get("ino"), 10, 64)
@@ -113,10 +136,11 @@ func (v *Service) ServeBlock(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "which block?", http.StatusBadRequest)
 		return
 	}
-	data, err := v.server.Block(q.Get("id"), store.Ino(ino), block)
+	b, err := v.server.Block(q.Get("id"), store.Ino(ino), block)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusNotFound)
 		return
 	}
-	_, _ = w.Write(data) // the other side checks it
+	w.Header().Set(positionHeader, fmt.Sprint(b.At.LSN, b.At.Epoch))
+	_, _ = w.Write(b.Data) // the other side checks it
 }

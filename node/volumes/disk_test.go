@@ -43,6 +43,7 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		rpc := http.NewServeMux()
 		rpc.HandleFunc("POST "+PathPosition, v.ServePosition)
 		rpc.HandleFunc("GET "+PathStatus, v.ServeStatus)
+		rpc.HandleFunc("GET "+PathBlock, v.ServeBlock)
 		server := wire.NewServer(keys, wiretest.Quiet())
 		server.Handle(wire.Copies, v.ServeCopy)
 		server.HandleHTTP(rpc)

@@ -1,0 +1,176 @@
+package store
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// blocksOf is Options.Others with one other copy.
+func blocksOf(other *Volume) func(Ino, uint64) iter.Seq[Block] {
+	return func(ino Ino, block uint64) iter.Seq[Block] {
+		return func(yield func(Block) bool) {
+			if b, err := other.Block(ino, block); err == nil {
+				yield(b)
+			}
+		}
+	}
+}
+
+// copyOf returns a new copy.
+func copyOf(t *testing.T, v *Volume) *Volume {
+	t.Helper()
+	dir := t.TempDir()
+	if err := v.Backup(func(name string, _ int64, r io.Reader) error { return RestorePart(dir, name, r) }); err != nil {
+		t.Fatal(err)
+	}
+	if err := FinishCopy(dir); err != nil {
+		t.Fatal(err)
+	}
+	return open(t, dir, Options{})
+}
+
+func readBlock(v *Volume, ino Ino, block uint64) error {
+	_, _, _, err := v.Read(ino, block*sumBlock, make([]byte, 1))
+	return err
+}
+
+// A copy cannot refuse a change of a part of a damaged block. That must not give it a valid checksum.
+func TestChangeOnACopyHidesNoDamage(t *testing.T) {
+	for name, change := range map[string]func(*testing.T, *Volume, Ino){
+		"write inside":       func(t *testing.T, v *Volume, ino Ino) { put(t, v, ino, sumBlock+2, []byte("x")) },
+		"write to its start": func(t *testing.T, v *Volume, ino Ino) { put(t, v, ino, sumBlock-2, []byte("xxxx")) },
+		"write from its end": func(t *testing.T, v *Volume, ino Ino) { put(t, v, ino, 2*sumBlock-2, []byte("xxxx")) },
+		"truncate":           func(t *testing.T, v *Volume, ino Ino) { resize(t, v, ino, sumBlock+100) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			v, ino, _ := filled(t, t.TempDir())
+			defer v.Close()
+			y, behind := copyOf(t, v), copyOf(t, v)
+			defer behind.Close()
+			defer func() { y.Close() }()
+			flip(t, y.files.path(ino), sumBlock+77)
+			change(t, v, ino)
+			if err := ship(v, y); err != nil {
+				t.Fatal(err)
+			}
+			if len(y.Damaged()) != 1 {
+				t.Error("the damage is not reported")
+			}
+			crash(y)
+			y = open(t, y.dir, Options{Others: blocksOf(behind)})
+			if err := errors.Join(y.Checkpoint(), readBlock(y, ino, 0)); err != nil {
+				t.Fatal(err)
+			}
+			if err := readBlock(y, ino, 1); !errors.Is(err, syscall.EIO) {
+				t.Fatal("damaged data is read:", err)
+			}
+			if y.Mend(ino) {
+				t.Fatal("repaired by a copy that lacks the change")
+			}
+			y.o.Others = blocksOf(v)
+			put(t, v, create(t, v, "other"), 0, []byte("x"))
+			if y.Mend(ino) {
+				t.Fatal("repaired by a copy that may have later changes")
+			}
+			if err := ship(v, y); err != nil {
+				t.Fatal(err)
+			}
+			if d := y.Damaged(); len(d) > 0 || !bytes.Equal(content(t, y, ino), content(t, v, ino)) {
+				t.Errorf("not repaired: %v", d)
+			}
+		})
+	}
+}
+
+func TestDamageDoesNotEndABackup(t *testing.T) {
+	v, ino, data := filled(t, t.TempDir())
+	defer v.Close()
+	good := copyOf(t, v)
+	defer good.Close()
+	flip(t, v.files.path(ino), sumBlock+77)
+	flip(t, v.files.path(ino), 3*sumBlock+1)
+	y := copyOf(t, v)
+	defer y.Close()
+	for block, damaged := range []bool{false, true, false, true} {
+		if err := readBlock(y, ino, uint64(block)); errors.Is(err, syscall.EIO) != damaged {
+			t.Errorf("block %d of the copy: %v", block, err)
+		}
+	}
+	if len(v.Damaged()) != 1 || len(y.Damaged()) != 1 {
+		t.Errorf("reported are %v and %v", v.Damaged(), y.Damaged())
+	}
+	v.o.Others = blocksOf(good)
+	mended := copyOf(t, v)
+	defer mended.Close()
+	if !bytes.Equal(content(t, mended, ino), data) {
+		t.Error("the backup has not repaired it first")
+	}
+}
+
+func TestScrubContinuesAfterARestart(t *testing.T) {
+	dir, now := t.TempDir(), time.Now()
+	o := Options{Now: func() time.Time { return now }}
+	v := open(t, dir, o)
+	defer func() { v.Close() }()
+	ino := create(t, v, "f")
+	put(t, v, ino, 0, []byte("first piece"))
+	put(t, v, ino, scrubPiece, []byte("second piece"))
+	restart := func() {
+		v.Close()
+		v = open(t, dir, o)
+	}
+	scrub := func(when string, want int) {
+		t.Helper()
+		if err := v.Scrub(t.Context(), time.Hour); err != nil {
+			t.Fatal(err)
+		}
+		restart()
+		f := v.files.acquire(ino)
+		defer v.files.release(f)
+		if got := v.files.damagedBlocks(f); len(got) != want || len(v.Damaged()) != 1 {
+			t.Errorf("%s: damaged are %v", when, got)
+		}
+	}
+	restart()
+	ended, end := context.WithCancel(t.Context())
+	end()
+	if err := v.Scrub(ended, time.Hour); !errors.Is(err, context.Canceled) {
+		t.Fatal(err)
+	}
+	restart()
+	flip(t, v.files.path(ino), 1)
+	flip(t, v.files.path(ino), scrubPiece+1)
+	scrub("the rest", 1)
+	scrub("before it is due", 1)
+	now = now.Add(time.Hour)
+	scrub("the next one", 2)
+}
+
+func TestScrubOfSmallFiles(t *testing.T) {
+	v := open(t, t.TempDir(), Options{})
+	defer v.Close()
+	const files = 200
+	for i := range files {
+		resize(t, v, create(t, v, fmt.Sprint(i)), 1)
+	}
+	if err := v.Checkpoint(); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), files*scrubPause/2)
+	defer cancel()
+	if err := v.Scrub(ctx, 0); err != nil {
+		t.Error("it pauses for each file:", err)
+	}
+	v.files.mu.Lock()
+	defer v.files.mu.Unlock()
+	if n := len(v.files.byNo); n > 1 {
+		t.Errorf("%d files stay in memory", n)
+	}
+}

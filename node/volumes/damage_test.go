@@ -1,0 +1,66 @@
+package volumes
+
+import (
+	"bytes"
+	"io"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"appliance/raft/command"
+	"appliance/raft/command/commandtest"
+	"appliance/raft/model"
+	"appliance/raft/state"
+)
+
+// A damaged block does not keep a volume from getting copies, and those are checked and repaired, too.
+func TestDamageOfVolumesAndCopies(t *testing.T) {
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	primary, other := all["mm1"], all["mm2"]
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1"}}})
+	volume := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "data") }
+	data := bytes.Repeat([]byte("data"), 2048)
+	eventually(t, "served", func() bool { return primary.write(t, volume(), "f", data) == nil })
+	if err := primary.server.Yield("data@1", false); err != nil { // computes the checksums
+		t.Fatal(err)
+	}
+	file := func(m master) string { return filepath.Join(m.dir, "data@1", "store", "data", "02", "2") }
+	set := func(m master, at int) {
+		t.Helper()
+		content := bytes.Clone(data)
+		if at >= 0 {
+			content[at] ^= 1
+		}
+		if err := os.WriteFile(file(m), content, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	repaired := func(m master) bool {
+		got, err := os.ReadFile(file(m))
+		return err == nil && bytes.Equal(got, data)
+	}
+	set(primary, 5000)
+	c.Must(&command.MoveVolume{Name: "data", Epoch: 1, Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}})
+	eventually(t, "two complete copies", func() bool { return len(volume().InSync) == 2 })
+	if err := primary.Backup(t.Context(), "data", io.Discard); err != nil {
+		t.Error(err)
+	}
+	other.scrubDue(t.Context())
+	for name, m := range all {
+		if d := m.server.Damaged(); len(d) != 1 || d[0].File != file(m) {
+			t.Errorf("%s reports %v", name, d)
+		}
+	}
+
+	set(primary, -1)
+	eventually(t, "the copy is repaired", func() bool { return len(other.server.Damaged()) == 0 && repaired(other) })
+	set(primary, 1)
+	if primary.scrubDue(t.Context()); !repaired(primary) {
+		t.Error("the primary is not repaired")
+	}
+	set(other, 1)
+	if err := other.server.Scrub(t.Context(), "data@1", 0); err != nil || !repaired(other) {
+		t.Errorf("the copy is not repaired: %v", err)
+	}
+}
