@@ -39,12 +39,14 @@ type Service struct {
 
 	withoutEntrypoint bool                     // of the image, whose CMD runs alone
 	checkTimes        *types.HealthCheckConfig // for the image's own check
+	portless          []int                    // positions of the routes whose labels name no port
 }
 
 // Complete adds what the file leaves to the image, and reports whether that changes the spec: the
 // ports that the image exposes, its CMD and its HEALTHCHECK.
 func (s *Service) Complete(exposed, cmd []string, check *model.Check) (changed bool) {
 	changed = s.Expose(exposed)
+	s.choosePorts()
 	if s.withoutEntrypoint && len(s.Spec.Command) == 0 && len(cmd) > 0 {
 		s.Spec.Command, changed = cmd, true
 	}
@@ -313,14 +315,16 @@ func (c *converter) service(s *types.ServiceConfig) Service {
 		spec.Container = options
 	}
 	c.update(s, &spec)
-	c.traefik(s, &spec)
+	out.portless = c.routes(s, &spec)
 	if len(spec.Env) == 0 {
 		spec.Env = nil
 	}
 	out.Spec = spec
 	if err := out.extend(s.Extensions[Extension]); err != nil {
 		c.refuse(s.Name, "%s is not valid: %v", Extension, err)
+		out.portless = nil
 	}
+	out.choosePorts()
 	return out
 }
 

@@ -145,15 +145,61 @@ func TestFormsOfTraefikLabels(t *testing.T) {
 	}
 }
 
-func FuzzTraefikRule(f *testing.F) {
-	f.Add("Host(`a`, `b`) && (PathPrefix(`/c`) || PathPrefix(\"/d\"))")
-	f.Add("(Host(`a`) || \f(Host(`b`")
-	f.Fuzz(func(t *testing.T, rule string) {
-		places, err := parseRule(rule)
-		for _, p := range places {
-			if err == nil && (p.host == "" || strings.ToLower(p.host) != p.host) {
-				t.Errorf("%q: %+v", rule, places)
-			}
+const (
+	hash = "me:$$2y$$05$$c4WoMPo3SXsafkva.HHa6uXQZWr7oboPiC2bT/r7q1BB8I2s0BRqC"
+	// office has a router for the host a with a list of addresses.
+	office = "\"traefik.http.routers.a.rule=Host(`a`)\", traefik.http.routers.a.middlewares=m, traefik.http.middlewares.m.ipallowlist.sourcerange=10.0.0.0/8"
+)
+
+func TestRouterWithoutPortGetsTheLowest(t *testing.T) {
+	for _, c := range []struct {
+		file  string
+		image []string
+		want  int // 0: a warning
+	}{
+		{"", []string{"443/tcp", "53/udp", "80/tcp"}, 80},
+		{`ports: ["2222:2222"],`, []string{"1000/tcp", "2222/tcp"}, 1000},
+		{`expose: ["9000", "8000"],`, nil, 8000},
+		{`x-appliance: {priority: 1},`, []string{"443/tcp", "80/tcp"}, 80},
+		{"", []string{"53/udp"}, 0},
+		{"", nil, 0},
+	} {
+		services, _ := convert(t, "services: {a: {image: a, "+c.file+" labels: ["+office+"]}}")
+		s := services["a"]
+		s.Complete(c.image, nil, nil)
+		if warned := strings.Contains(strings.Join(s.Warnings(), "\n"), "names a TCP port"); warned != (c.want == 0) {
+			t.Errorf("%+v: warnings %q", c, s.Warnings())
+		} else if !warned && s.Spec.Ports[s.Spec.Routes[0].Port].ContainerPort != c.want {
+			t.Errorf("%+v: port %d of %v", c, s.Spec.Routes[0].Port, s.Spec.Ports)
 		}
-	})
+	}
+}
+
+func TestWaysAroundProtectedRoutes(t *testing.T) {
+	for file, want := range map[string]string{
+		`ports: ["8000:8000"]`: "port 8000 is open to everybody",
+		`ports: ["80:8000"]`:   "port 80 is open for all other host names",
+		`expose: ["8000"]`:     "",
+	} {
+		services, _ := convert(t, "services: {a: {image: a, "+file+", labels: ["+office+"]}}")
+		s := services["a"]
+		if got := strings.Join(s.Warnings(), "\n"); !strings.Contains(got, want) || want == "" && got != "" {
+			t.Errorf("%s: %q", file, got)
+		}
+	}
+	for _, labels := range []string{strings.Replace(office, "Host(`a`)", "PathPrefix(`/`)", 1), `"appliance.route.basicAuth=` + hash + `"`} {
+		services, _ := convert(t, `services: {a: {image: a, ports: ["80:8000"], labels: [`+labels+"]}}")
+		if s := services["a"].Spec; len(s.Routes) != 1 || s.Routes[0].Host != "*" || !guarded(s.Routes[0]) || len(s.Labels) > 0 {
+			t.Errorf("%s: %s, labels %v", labels, asJSON(t, s.Routes), s.Labels)
+		}
+	}
+	for file, want := range map[string]string{
+		"a: {image: a, x-appliance: {routes: [{host: a}]}, labels: [" + office + "]}":                                                                             "labels.routes",
+		`a: {image: a, ports: ["80:80"], labels: ["HAPROXY_0_AUTH=realm:` + hash + `"]}`:                                                                          "need HAPROXY_0_VHOST",
+		"a: {image: a, labels: [traefik.http.routers.a.service=b, " + office + "]}, b: {image: b, labels: [traefik.http.services.b.loadbalancer.server.port=80]}": "traefik.service",
+	} {
+		if _, err := Convert(load(t, write(t, "compose.yaml", "services: {"+file+"}"), "compose.yaml"), here); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v, want %s", file, err, want)
+		}
+	}
 }

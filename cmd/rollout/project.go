@@ -188,6 +188,11 @@ func (p *Project) Plan(ctx context.Context, digests map[string]string) error {
 		if err != nil {
 			return about(s, err)
 		}
+		if p.Plans[s.Name] == nil { // once
+			for _, text := range s.Warnings() {
+				p.Note(text)
+			}
+		}
 		p.Plans[s.Name] = out
 	}
 	return nil

@@ -57,21 +57,28 @@ func (c *call) prepare(doc map[string]any, id string, replace bool) (*change, er
 	if err := c.environment(id); err != nil {
 		return nil, err
 	}
+	var before *model.AppSpec
 	if old != nil {
-		keepUnchanged(spec, old.Spec.Settled())
+		before = &old.Spec
+		keepUnchanged(spec, before.Settled())
+		spec.Routes = before.Routes
+		ch.scale = sameButSize(spec, before.Settled())
+		spec.Routes = nil
 	}
-	if err := sched.Validate(spec); err != nil {
+	if err := sched.Validate(spec); err != nil { // also limits the labels
 		return nil, err
 	}
-	if unknown := withoutEffect(spec.Labels); len(unknown) > 0 {
-		c.w.Header().Add("Warning", `299 - "no effect here: `+strings.Join(unknown, " ")+`"`)
-		c.Log.Warn("labels for marathon-lb have no effect", "app", id, "labels", unknown)
+	read := readLabels(spec)
+	if !ch.scale {
+		if err := c.publish(spec, before, &read); err != nil {
+			return nil, err
+		}
+		if err := sched.Validate(spec); err != nil {
+			return nil, err
+		}
 	}
+	c.warn(id, read.Warnings)
 	ch.spec = spec
-	ch.scale = old != nil && sameButSize(spec, old.Spec.Settled())
-	if !ch.scale && len(spec.Routes) == 0 && (old == nil || len(old.Spec.Published()) > 0) {
-		spec.Routes = spec.DefaultRoutes() // a Marathon document cannot contain routes
-	}
 	if c.Admit != nil && !ch.scale {
 		ctx, cancel := context.WithTimeout(c.r.Context(), writeTimeout)
 		defer cancel()
@@ -127,8 +134,8 @@ func merge(old, doc map[string]any) map[string]any {
 }
 
 // keepUnchanged is a three-way merge: fields that the document does not change keep their
-// exact values, including those that Marathon documents cannot express, such as routes and
-// priority.
+// exact values, including those that Marathon documents cannot express, such as priority.
+// For routes see keepRoutes.
 func keepUnchanged(spec, old *model.AppSpec) {
 	base, faults := parse(definition(&model.Release{App: old.ID, Spec: *old}), old.ID)
 	if len(faults) > 0 {

@@ -59,7 +59,6 @@ func parse(doc map[string]any, id string) (*model.AppSpec, []detail) {
 	convertContainer(&d, in.Container, spec)
 	convertPorts(&d, &in, spec)
 	convertChecks(&d, in.HealthChecks, spec)
-	spec.Routes = vhostRoutes(spec)
 	spec.Marathon, _ = json.Marshal(doc) // cannot fail: it was decoded from JSON
 	return spec, d.details
 }

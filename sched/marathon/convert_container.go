@@ -2,12 +2,8 @@ package marathon
 
 import (
 	"fmt"
-	"maps"
-	"regexp"
-	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"appliance/raft/model"
 )
@@ -197,74 +193,4 @@ func networkMode(d *decoder, in *document) string {
 	}
 	d.addf(at, "%q is not supported, use bridge or host", mode)
 	return ""
-}
-
-// routeLabel is one of marathon-lb's labels for a port. Those in the list have an effect, or none is missed.
-var (
-	routeLabel  = regexp.MustCompile(`^HAPROXY_\d+_(.*)$`)
-	routeLabels = []string{"VHOST", "PATH", "REDIRECT_TO_HTTPS", "USE_HSTS", "STICKY", "BALANCE", "AUTH", "GROUP", "MODE", "ENABLED",
-		"HTTP_BACKEND_PROXYPASS_PATH", "HTTP_BACKEND_REDIR", "BACKEND_NETWORK_ALLOWED_ACL"}
-)
-
-// withoutEffect returns the labels for marathon-lb that change nothing here.
-func withoutEffect(labels map[string]string) (out []string) {
-	for _, name := range slices.Sorted(maps.Keys(labels)) {
-		if m := routeLabel.FindStringSubmatch(name); m != nil && !slices.Contains(routeLabels, m[1]) {
-			out = append(out, name)
-		}
-	}
-	return out
-}
-
-// hstsTime is what marathon-lb sends.
-const hstsTime = model.Duration(15768000 * time.Second)
-
-// balances are HAProxy's names for the ways to choose an instance. It takes turns by default.
-var balances = map[string]string{"leastconn": model.BalanceLeastConn, "source": model.BalanceIP, "uri": model.BalanceURI}
-
-// vhostRoutes returns routes for marathon-lb's labels HAPROXY_<n>_VHOST, _PATH and those that say more
-// about them.
-func vhostRoutes(spec *model.AppSpec) []model.Route {
-	var out []model.Route
-	for i := range max(len(spec.Ports), 1) {
-		label := func(name string) string { return spec.Labels["HAPROXY_"+strconv.Itoa(i)+"_"+name] }
-		on := func(name string) bool { return strings.EqualFold(label(name), "true") }
-		if strings.EqualFold(label("ENABLED"), "false") {
-			continue
-		}
-		r := model.Route{Port: i, StripPrefix: label("HTTP_BACKEND_PROXYPASS_PATH"), AllowIPs: append([]string(nil), words(label("BACKEND_NETWORK_ALLOWED_ACL"))...)}
-		if on("REDIRECT_TO_HTTPS") {
-			r.Redirect = new(bool)
-			*r.Redirect = true
-		}
-		if on("USE_HSTS") {
-			r.HSTS = hstsTime
-		}
-		if on("STICKY") {
-			r.Sticky = "mesosphere_server_id" // as marathon-lb names it
-		}
-		if _, user, _ := strings.Cut(label("AUTH"), ":"); label("AUTH") != "" { // realm:name:hash
-			r.BasicAuth = []string{user}
-		}
-		if to := label("HTTP_BACKEND_REDIR"); to != "" { // of the root only
-			r.RedirectTo = &model.RedirectTo{Regex: `^(https?://[^/]+)/(\?.*)?$`, URL: "${1}" + strings.ReplaceAll(to, "$", "$$"), Permanent: true}
-		}
-		r.Balance = balances[label("BALANCE")]
-		paths := slices.DeleteFunc(words(label("PATH")), func(word string) bool { return word == "-i" }) // HAProxy's for: in capital letters, too
-		if len(paths) == 0 {
-			paths = []string{""}
-		}
-		for _, host := range words(label("VHOST")) {
-			for _, r.Path = range paths {
-				r.Host = strings.ToLower(host)
-				out = append(out, r)
-			}
-		}
-	}
-	return out
-}
-
-// words splits a list with commas or spaces.
-func words(text string) []string {
-	return strings.FieldsFunc(text, func(c rune) bool { return c == ',' || c == ' ' })
 }

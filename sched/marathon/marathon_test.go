@@ -413,7 +413,7 @@ func TestVariablesAreWithheldAndKept(t *testing.T) {
 		t.Errorf("changed variables are %v", after)
 	}
 
-	login := "me:$2y$05$abcdefghijklmnopqrstuvwxyz0123456789"
+	login := me
 	r.want(200, "PUT", "/v2/apps/test/notejam", `{"labels": {"HAPROXY_0_AUTH": "realm:`+login+`"}}`)
 	r.idle("/test/notejam")
 	if raw := r.want(200, "GET", "/v2/apps/test/notejam", "")["_raw"].(string); strings.Contains(raw, login) {
@@ -696,35 +696,5 @@ func TestDockerParametersOfTheContainer(t *testing.T) {
 	}
 	if _, details := parse(doc([]any{map[string]any{"key": "ulimit", "value": "nofile"}}), "/test/a"); len(details) != 1 {
 		t.Errorf("an ulimit without a value: %v", details)
-	}
-}
-
-func TestLabelsOfMarathonLB(t *testing.T) {
-	labels := map[string]any{"HAPROXY_0_VHOST": "a.example.com, B.example.com", "HAPROXY_0_PATH": "/api", "HAPROXY_0_REDIRECT_TO_HTTPS": "true", "HAPROXY_0_USE_HSTS": "true",
-		"HAPROXY_0_STICKY": "true", "HAPROXY_0_BALANCE": "leastconn", "HAPROXY_0_AUTH": "realm:me:$2y$05$x", "HAPROXY_0_SSL_CERT": "/a"}
-	spec, details := parse(map[string]any{"container": map[string]any{"docker": map[string]any{"image": "a"}}, "labels": labels}, "/test/a")
-	yes := true
-	want := model.Route{Host: "a.example.com", Path: "/api", Redirect: &yes, HSTS: model.Duration(4380 * time.Hour),
-		Sticky: "mesosphere_server_id", Balance: model.BalanceLeastConn, BasicAuth: []string{"me:$2y$05$x"}}
-	other := want
-	other.Host = "b.example.com"
-	if len(details) > 0 || !reflect.DeepEqual(spec.Routes, []model.Route{want, other}) {
-		t.Errorf("%v, %+v", details, spec.Routes)
-	}
-	more := map[string]any{"HAPROXY_0_VHOST": "a", "HAPROXY_0_PATH": "-i /b /c", "HAPROXY_0_HTTP_BACKEND_PROXYPASS_PATH": "/b", "HAPROXY_0_HTTP_BACKEND_REDIR": "/start",
-		"HAPROXY_0_BACKEND_NETWORK_ALLOWED_ACL": "10.0.0.7 10.1.0.0/16"}
-	want = model.Route{Host: "a", Path: "/b", StripPrefix: "/b", AllowIPs: []string{"10.0.0.7", "10.1.0.0/16"},
-		RedirectTo: &model.RedirectTo{Regex: `^(https?://[^/]+)/(\?.*)?$`, URL: "${1}/start", Permanent: true}}
-	other = want
-	other.Path = "/c"
-	if spec, _ := parse(map[string]any{"container": map[string]any{"docker": map[string]any{"image": "a"}}, "labels": more}, "/test/a"); !reflect.DeepEqual(spec.Routes, []model.Route{want, other}) {
-		t.Errorf("%+v", spec.Routes)
-	}
-	labels["HAPROXY_0_ENABLED"] = "false"
-	if spec, _ := parse(map[string]any{"container": map[string]any{"docker": map[string]any{"image": "a"}}, "labels": labels}, "/test/a"); len(spec.Routes) > 0 {
-		t.Errorf("not enabled: %+v", spec.Routes)
-	}
-	if got := withoutEffect(spec.Labels); !reflect.DeepEqual(got, []string{"HAPROXY_0_SSL_CERT"}) {
-		t.Errorf("without effect: %v", got)
 	}
 }

@@ -1,0 +1,101 @@
+package marathon
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"appliance/raft/command"
+	"appliance/raft/model"
+	"appliance/sched/labels"
+)
+
+// readLabels returns the routes that an app's labels stand for. A Marathon document cannot contain routes.
+func readLabels(spec *model.AppSpec) labels.Result {
+	app := labels.App{Labels: spec.Labels, Ports: len(spec.Ports), Port: func(text string) (int, error) { return namedPort(spec, text) }}
+	for _, r := range spec.DefaultRoutes() {
+		app.Host = r.Host
+	}
+	read := labels.Read(app)
+	for i := range read.Routes {
+		if r := &read.Routes[i]; r.Port == labels.AnyPort {
+			r.Port = 0 // as Traefik does for Marathon
+		}
+	}
+	if len(read.Routes) > 0 && len(spec.Ports) == 0 {
+		read.Warnings = append(read.Warnings, "the routes have no effect, since the app has no port: add one to portMappings or portDefinitions")
+	}
+	return read
+}
+
+// namedPort returns the position of a port that a label for Traefik names: 8080, index:1 or name:web.
+func namedPort(spec *model.AppSpec, text string) (int, error) {
+	for i, p := range spec.Ports {
+		number := slices.ContainsFunc([]int{p.ContainerPort, p.HostPort, p.ServicePort}, func(n int) bool { return n != 0 && text == strconv.Itoa(n) })
+		if number || text == "index:"+strconv.Itoa(i) || text == "name:"+p.Name {
+			return i, nil
+		}
+	}
+	return 0, fmt.Errorf("the app has no such port: name one of its %d by number, or as in index:0", len(spec.Ports))
+}
+
+// publish sets the routes of a spec to those that were read from its labels. old is the app's present spec, or nil.
+func (c *call) publish(spec, old *model.AppSpec, read *labels.Result) error {
+	var faults []string
+	for _, r := range read.Refusals {
+		if r.Field != "" {
+			r.Text += "; to deploy without it, add " + r.Field + " to the label " + labels.Accept
+		}
+		faults = append(faults, r.Text)
+	}
+	if len(read.Routes) == 0 && len(spec.Ports) > 0 && command.ClusterLevel(c.snap) < model.LevelExplicit {
+		faults = append(faults, "keep the app from visitors, but older nodes give every app with a port a route: finish the upgrade of the cluster first")
+	}
+	spec.Routes = read.Routes
+	if old != nil && len(faults) == 0 {
+		faults = keepRoutes(spec, old, read)
+	}
+	if len(faults) > 0 {
+		return invalid("Object is not valid", []detail{{"/labels", faults}})
+	}
+	return nil
+}
+
+// keepRoutes keeps routes that do not come from labels, such as those of an app file, and keeps an app without routes
+// from visitors. Labels replace that if they change, and then name a host or disable the app.
+func keepRoutes(spec, old *model.AppSpec, read *labels.Result) (faults []string) {
+	was, before := old.Published(), readLabels(old).Routes
+	byLabels := sameJSON(was, before)
+	switch {
+	case len(was) == 0:
+		byLabels = byLabels && old.Marathon != nil && len(old.Ports) > 0
+	case old.Marathon != nil: // older versions gave the default route whatever the labels said
+		byLabels = byLabels || sameJSON(was, old.DefaultRoutes())
+	}
+	unnamed := len(spec.Routes) > 0 && !slices.ContainsFunc(spec.Routes, func(r model.Route) bool { return r.Host != model.ServiceName(spec.ID) })
+	switch same := sameJSON(spec.Routes, before); {
+	case byLabels:
+		return nil
+	case sameJSON(spec.Routes, spec.DefaultRoutes()), len(was)+len(spec.Routes) == 0:
+	case same, unnamed && len(was) == 0:
+		read.Warnings = append(read.Warnings, "the labels for proxies have no effect, since the app keeps routes that do not come from them: see appliance routes")
+	case unnamed:
+		return []string{"the app has routes that do not come from its labels: change them in its app file, or replace them by a label that names a host, such as HAPROXY_0_VHOST"}
+	default:
+		return nil
+	}
+	spec.Routes = was
+	return nil
+}
+
+// warn tells the client and the log what has no effect.
+func (c *call) warn(app string, warnings []string) {
+	const most, longest = 20, 400 // clients limit the size of headers
+	for _, text := range warnings[:min(len(warnings), most)] {
+		c.w.Header().Add("Warning", "299 - "+strconv.QuoteToASCII(text[:min(len(text), longest)]))
+	}
+	if len(warnings) > 0 {
+		c.Log.Warn("labels for proxies do not have their full effect", "app", app, "warnings", strings.Join(warnings, "; "))
+	}
+}
