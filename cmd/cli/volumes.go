@@ -60,7 +60,8 @@ func (a *app) volumesResizeCmd() *cobra.Command {
 		Use: "resize NAME SIZE", Short: "Change the limit for the size of a volume", Args: cobra.ExactArgs(2),
 		Long: `Change the limit for the size of all files in a volume, at once and while apps use it.
 Nothing is deleted: if there is more already, apps can only write when they have
-removed some. They get the error "no space left on device". SIZE 0 removes the limit.`,
+removed some. They get the error "no space left on device". SIZE 0 removes the limit.
+A volume may have one file for each 8 KiB of its limit, and at least 1024.`,
 		Example: "  appliance volumes resize uploads 20G",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			size, err := parseSize(args[1])

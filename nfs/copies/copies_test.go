@@ -152,7 +152,7 @@ func newCluster(t *testing.T) *cluster {
 	}
 	c := &cluster{t: t, dir: dir, cut: map[string]bool{}, conns: map[string][]net.Conn{}, busy: map[string]*sync.Mutex{"a": {}, "b": {}, "c": {}}, copies: map[string]*Copy{}}
 	for _, n := range nodes {
-		c.copies[n] = New(c.path(n), func([]byte) (store.Options, error) {
+		c.copies[n] = New(c.path(n), 1<<20, func([]byte) (store.Options, error) {
 			return store.Options{Reserve: 1 << 20, Checkpoint: 256 << 10}, nil
 		}, slog.New(slog.DiscardHandler))
 	}

@@ -14,6 +14,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"appliance/nfs/buffer"
@@ -84,12 +85,16 @@ type Copy struct {
 
 	heard    time.Time  // when a primary may have got the last answer
 	applying chan error // gets the result for the last records; nil outside of Receive
+
+	free    func() uint64 // bytes on the disk, above the reserve
+	refused time.Time     // when they were too few
+	had     uint64        // how many there were after that
 }
 
 // New returns the copy in a directory, which may be missing. Nobody else may use the directory before
-// Take or Close. options gets the content of volume.json.
-func New(dir string, options func(file []byte) (store.Options, error), log *slog.Logger) *Copy {
-	return &Copy{dir: dir, o: options, log: log, heard: time.Now()}
+// Take or Close. reserve is that of store.Options, and options gets the content of volume.json.
+func New(dir string, reserve uint64, options func(file []byte) (store.Options, error), log *slog.Logger) *Copy {
+	return &Copy{dir: dir, o: options, log: log, heard: time.Now(), free: func() uint64 { return store.Free(dir, reserve) }}
 }
 
 // LeaseEnd returns the time until which a primary may answer that has kept this copy.
@@ -152,8 +157,41 @@ func (y *Copy) Close() error {
 }
 
 // Receive keeps the copy up to date until the connection of the primary ends. If there is none, or one
-// that cannot be continued, it makes a new one.
+// that cannot be continued, it makes a new one. The error wraps ENOSPC if that would fill the disk.
 func (y *Copy) Receive(c io.ReadWriter) error {
+	if time.Since(y.refused) < fullTime && y.free() < y.had+moreSpace {
+		return fmt.Errorf("there is still no space for the copy: %w", syscall.ENOSPC)
+	}
+	err := y.receive(c)
+	if errors.Is(err, syscall.ENOSPC) {
+		err = errors.Join(err, os.RemoveAll(y.beside(".new-")))
+		y.refused, y.had = time.Now(), y.free()
+		y.log.Warn("there is no space for a copy of a volume; free some on this disk", "dir", y.dir, "err", err)
+	}
+	return err
+}
+
+// After a copy did not fit, the next attempt waits for fullTime, or until there is moreSpace. Otherwise the disk would be
+// filled again and again, and the volumes that this node serves could not be written.
+const (
+	fullTime  = 10 * time.Minute
+	moreSpace = 32 << 20 // bytes
+)
+
+// fitting reads the messages of a new copy while the disk has space for another one.
+type fitting struct {
+	io.Reader
+	free func() uint64
+}
+
+func (f fitting) Read(p []byte) (int, error) {
+	if f.free() < maxBatch {
+		return 0, syscall.ENOSPC
+	}
+	return f.Reader.Read(p)
+}
+
+func (y *Copy) receive(c io.ReadWriter) error {
 	var have having
 	if err := y.open(); err == nil {
 		have = having{sha256.Sum256(y.file), y.v.Position()}
@@ -179,9 +217,9 @@ func (y *Copy) Receive(c io.ReadWriter) error {
 		switch {
 		case err != nil:
 		case kind == partMessage:
-			err = receivePart(r, made)
+			err = receivePart(fitting{r, y.free}, made)
 		case kind == chunksMessage:
-			err = data.receive(r, c)
+			err = data.receive(fitting{r, y.free}, c)
 		case kind == endMessage:
 			_ = y.applied() // to the old one
 			if err = y.replace(made); err == nil {

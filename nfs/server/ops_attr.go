@@ -26,9 +26,6 @@ var writeOnly = proto.Bits(proto.AttrAtimeSet, proto.AttrMtimeSet)
 
 var spaceAttrs = proto.FSAttrs
 
-// maxInodes is the maximum number of files in statfs: inodes are kept in memory.
-const maxInodes = 1 << 24
-
 // encodeAttr appends a fattr4 with the supported ones of the requested attributes.
 func (c *compound) encodeAttr(a store.Attr, want proto.Bitmap) {
 	want = want.And(supported).Not(writeOnly)
@@ -77,9 +74,9 @@ func (c *compound) encodeOne(e *xdr.Encoder, n int, a store.Attr, u store.Usage)
 	case proto.AttrFileid, proto.AttrMountedOn:
 		e.U64(uint64(a.Ino))
 	case proto.AttrFilesTotal:
-		e.U64(maxInodes)
+		e.U64(u.MaxFiles)
 	case proto.AttrFilesAvail, proto.AttrFilesFree:
-		e.U64(maxInodes - min(maxInodes, u.Inodes))
+		e.U64(u.FreeFiles)
 	case proto.AttrSpaceAvail, proto.AttrSpaceFree:
 		e.U64(u.Free)
 	case proto.AttrSpaceTotal:

@@ -40,7 +40,7 @@ func (s *Server) place(name string) *place {
 	p := s.places[name]
 	if p == nil {
 		options := func(file []byte) (store.Options, error) { return s.storeOptions(name, file) }
-		p = &place{copy: copies.New(filepath.Join(s.dir, name), options, s.o.Log)}
+		p = &place{copy: copies.New(filepath.Join(s.dir, name), s.o.Reserve, options, s.o.Log)}
 		s.places[name] = p
 	}
 	return p

@@ -125,6 +125,7 @@ func (t *Table) applyCreate(r *Record) error {
 	t.bytes += n.Size
 	t.inodes[r.Ino] = n
 	t.nextIno = r.Ino + 1
+	t.names++
 	d.dir.add(r.Name, r.Ino)
 	d.touchDir(r)
 	return nil
@@ -134,6 +135,7 @@ func (t *Table) applyCreate(r *Record) error {
 func (t *Table) drop(d *inode, ino Ino, r *Record) {
 	n := t.inodes[ino]
 	n.touch(r)
+	t.names--
 	if n.dir != nil {
 		d.Nlink--
 		t.bytes -= n.Size
@@ -202,6 +204,7 @@ func (t *Table) applyLink(r *Record) error {
 		return fmt.Errorf("link of %d in %d clashes", r.Ino, r.Dir)
 	}
 	n.Nlink++
+	t.names++
 	n.touch(r)
 	d.dir.add(r.Name, r.Ino)
 	d.touchDir(r)

@@ -199,7 +199,8 @@ func (v *Volume) Lead(ship Shipper, epoch uint64) (again bool, err error) {
 const epochName = "epoch"
 
 // Receive stores records of the primary, which follow the last one, in a copy that nobody uses. It
-// returns the last LSN when they are durable. Records that the copy has already are left out.
+// returns the last LSN when they are durable. Records that the copy has already are left out. The error is
+// ENOSPC if they would fill the disk.
 //
 // Only after apply they are in the table and the data files, and frames may be modified. The caller must call it
 // once, and after that of the previous call has returned. It may run beside the next Receive, but must not wait for that,
@@ -207,6 +208,7 @@ const epochName = "epoch"
 func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err error) {
 	var records []*Record
 	var raw [][]byte // their frames
+	var grows uint64 // bytes of those that need disk space
 	for len(frames) > 0 {
 		frame, err := firstFrame(frames)
 		if err != nil {
@@ -217,6 +219,17 @@ func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err er
 			return 0, nil, err
 		}
 		records, raw, frames = append(records, record), append(raw, frame), frames[len(frame):]
+		if record.Op == OpWrite || record.Op == OpCreate {
+			grows += uint64(len(frame))
+		}
+	}
+	if grows > 0 { // half of the reserve may be used, so that a disk like the primary's is not full before that one
+		v.mu.Lock()
+		err := v.space.requireAbove(v.space.reserve/2, grows)
+		v.mu.Unlock()
+		if err != nil {
+			return 0, nil, err
+		}
 	}
 	v.adopting.RLock()
 	if records, last, err = v.wal.adopt(records, raw); err == nil {

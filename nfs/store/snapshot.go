@@ -81,6 +81,9 @@ func DecodeTable(b []byte) (*Table, error) {
 	for n := d.U64(); n > 0 && d.Err() == nil; n-- {
 		i := decodeInode(d)
 		t.inodes[i.Ino] = i
+		if i.dir != nil {
+			t.names += uint64(len(i.dir.names))
+		}
 	}
 	for n := d.U64(); n > 0 && d.Err() == nil; n-- {
 		t.clients[d.String(proto.MaxOwner)] = true

@@ -1,6 +1,8 @@
 package store
 
 import (
+	"cmp"
+	"path/filepath"
 	"syscall"
 	"time"
 )
@@ -55,4 +57,14 @@ func (s *space) usable() (free, total uint64) {
 		s.refresh(now)
 	}
 	return s.free - min(s.free, s.reserve), s.total
+}
+
+// Free returns the free space above a reserve (see Options) on the disk with dir, in bytes. dir may be missing.
+func Free(dir string, reserve uint64) uint64 {
+	s := space{dir: dir, reserve: cmp.Or(reserve, DefaultReserve), now: time.Now}
+	free, total := s.usable()
+	if up := filepath.Dir(dir); total == 0 && up != dir {
+		return Free(up, reserve)
+	}
+	return free
 }

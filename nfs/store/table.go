@@ -105,6 +105,7 @@ type Table struct {
 	lsn     uint64
 	epoch   uint64
 	bytes   uint64 // sum of file sizes
+	names   uint64 // in all directories; not encoded
 	clients map[string]bool
 	origins map[proto.SessionID]map[uint32]*slotOps
 }
@@ -121,6 +122,9 @@ func emptyTable() *Table {
 	return &Table{inodes: map[Ino]*inode{}, nextIno: Root + 1, clients: map[string]bool{},
 		origins: map[proto.SessionID]map[uint32]*slotOps{}}
 }
+
+// files returns the number of inodes, or that of names if hard links make it larger.
+func (t *Table) files() uint64 { return max(uint64(len(t.inodes)), t.names+1) }
 
 // LSN is the sequence number of the last applied record.
 func (t *Table) LSN() uint64 { return t.lsn }

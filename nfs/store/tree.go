@@ -9,7 +9,14 @@ import (
 	"appliance/nfs/proto"
 )
 
-const maxLinks = 32000
+const (
+	maxLinks = 32000
+	// maxFiles limits the files of any volume, because they are kept in memory. One with a quota may have one for each
+	// bytesPerFile, which is the disk space of the smallest file with its checksums, and at least minFiles.
+	maxFiles     = 1 << 24
+	minFiles     = 1024
+	bytesPerFile = 8 << 10
+)
 
 // Tree is the names and attributes of a volume, and the rules for their changes. A [Volume] has one, and a
 // client that has the volume for itself has another one with the same content, see [NewTree]. Safe for
@@ -128,7 +135,7 @@ func (v *Tree) checkCreate(r *Record) (settled uint64, err error) {
 	if d.Nlink >= maxLinks && r.Kind == proto.Dir {
 		return 0, syscall.EMLINK
 	}
-	if err := v.room(uint64(len(r.Target))); err != nil {
+	if err := v.roomForName(uint64(len(r.Target))); err != nil {
 		return 0, err
 	}
 	r.Ino = v.t.nextIno
@@ -143,6 +150,22 @@ func (v *Tree) checkCreate(r *Record) (settled uint64, err error) {
 	}
 	r.Set = resolveTimes(r.Set, r.Time)
 	return 0, nil
+}
+
+// fileLimit is called with mu held.
+func (v *Tree) fileLimit() uint64 {
+	if v.maxBytes == 0 {
+		return maxFiles
+	}
+	return min(maxFiles, max(minFiles, v.maxBytes/bytesPerFile))
+}
+
+// roomForName is room for one more file or hard link. A client that has the volume for itself has checked the limit.
+func (v *Tree) roomForName(n uint64) error {
+	if !v.delegated && v.t.files() >= v.fileLimit() {
+		return syscall.ENOSPC
+	}
+	return v.room(n)
 }
 
 func resolveTimes(s proto.SetAttr, now int64) proto.SetAttr {
@@ -283,7 +306,7 @@ func (v *Tree) checkLink(r *Record) (settled uint64, err error) {
 	case d.dir.names[r.Name] != nil:
 		return d.Settled, syscall.EEXIST
 	}
-	return 0, v.room(0)
+	return 0, v.roomForName(0)
 }
 
 func (v *Tree) checkSize(n *inode, size uint64) error {

@@ -297,6 +297,7 @@ type Usage struct {
 	Inodes, Bytes, LSN, Epoch uint64
 	LogBytes                  int64
 	Free, Total               uint64 // of the disk or the quota
+	FreeFiles, MaxFiles       uint64 // hard links count, too
 }
 
 // DiskFree returns the free space of the disk above the reserve, in bytes. There may be a lower limit for the
@@ -316,5 +317,6 @@ func (v *Volume) Usage() Usage {
 	if q := v.maxBytes; q != 0 {
 		free, total = min(free, q-min(q, v.t.bytes)), q
 	}
-	return Usage{uint64(len(v.t.inodes)), v.t.bytes, v.t.lsn, v.t.epoch, v.wal.size(), free, total}
+	files := v.fileLimit()
+	return Usage{uint64(len(v.t.inodes)), v.t.bytes, v.t.lsn, v.t.epoch, v.wal.size(), free, total, files - min(files, v.t.files()), files}
 }

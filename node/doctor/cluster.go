@@ -188,7 +188,7 @@ func checkVolumes(s *Sample, _ Previous) []Finding {
 				Why: "no master that answers has a complete copy", Fix: "start one of the masters that have one: " + strings.Join(v.Complete, ", ")})
 		case v.Alive == 1 && v.Possible > 1:
 			out = append(out, Finding{Code: OneCopy, Severity: Warning, Subject: v.Name, hold: copyHold, What: "volume " + v.Name + " has one copy only: it is lost with the disk of its master",
-				Why: "other masters are still copying it, or cannot", Fix: "see who has a copy: appliance volumes; see why in the log of the master that serves it: journalctl -u appliance"})
+				Why: "other masters are still copying it, or cannot", Fix: "see who has a copy: appliance volumes; see why in the logs of the masters: journalctl -u appliance"})
 		case v.Alive < v.Wanted:
 			few = append(few, fmt.Sprintf("%s (%d of %d)", v.Name, v.Alive, v.Wanted))
 		}

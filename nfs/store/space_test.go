@@ -1,0 +1,84 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"syscall"
+	"testing"
+
+	"appliance/nfs/proto"
+)
+
+func TestCopyKeepsTheReserve(t *testing.T) {
+	v, ino, _ := filled(t, t.TempDir())
+	defer v.Close()
+	y := copyOf(t, v)
+	y.Close()
+	y = open(t, y.dir, Options{Reserve: 1 << 62})
+	defer y.Close()
+	resize(t, v, ino, 0)
+	if err := ship(v, y); err != nil {
+		t.Error("space cannot be freed:", err)
+	}
+	at := y.Position()
+	put(t, v, ino, 0, []byte("more"))
+	if err := ship(v, y); !errors.Is(err, syscall.ENOSPC) || y.Position() != at || y.Err() != nil {
+		t.Errorf("%v at %v, %v", err, y.Position(), y.Err())
+	}
+}
+
+// Empty files and hard links use memory and disk space, too.
+func TestQuotaLimitsFiles(t *testing.T) {
+	const quota = 2 * minFiles * bytesPerFile
+	dir := t.TempDir()
+	v := open(t, dir, Options{})
+	ino := create(t, v, "f")
+	v.SetMaxBytes(quota)
+	add := func(tree *Tree, name string, link bool) (err error) {
+		if link {
+			_, err = tree.Link(ino, Root, name, Origin{})
+		} else {
+			_, _, err = tree.Create(Root, name, Record{Kind: proto.Reg})
+		}
+		return err
+	}
+	for i := range v.Usage().FreeFiles {
+		if i > 2*minFiles {
+			t.Fatal("there is no limit")
+		}
+		if err := add(&v.Tree, fmt.Sprint(i), i%2 == 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	replica, err := NewReplica(v.t.Encode(), quota, func(*Record) error { return nil })
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, tree := range []*Tree{&v.Tree, &replica.Tree} {
+		for _, link := range []bool{false, true} {
+			if err := add(tree, "more", link); !errors.Is(err, syscall.ENOSPC) {
+				t.Errorf("link %t: %v", link, err)
+			}
+		}
+		if _, err := tree.Rename(Root, "1", Root, "2", Origin{}); err != nil {
+			t.Fatal(err)
+		}
+		if err := add(tree, "more", false); err != nil {
+			t.Errorf("after a file was replaced: %v", err)
+		}
+	}
+
+	// What a client of an older release has done is repeated, and the log is replayed, whatever the limit is.
+	if _, _, err := v.Delegate(proto.SessionID{1}, 0); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := v.Execute([]*Record{{Op: OpCreate, Kind: proto.Reg, Ino: v.t.nextIno, Dir: Root, Name: "old"}}); err != nil || v.Sync() != nil {
+		t.Fatal(err)
+	}
+	crash(v)
+	v = open(t, dir, Options{MaxBytes: 1})
+	defer v.Close()
+	if _, _, err := v.Lookup(Root, "old"); err != nil {
+		t.Error(err)
+	}
+}
