@@ -52,6 +52,7 @@ type piece struct {
 // index has all pieces in memory, with some 80 bytes for each.
 type index struct {
 	packs  []ID
+	counts []int         // of the pieces in each pack, also those that are read from another one
 	number map[ID]uint32 // of a pack in packs
 	pieces map[ID]place
 }
@@ -69,7 +70,7 @@ func (x *index) add(p packIndex) {
 	n, known := x.number[p.ID]
 	if !known {
 		n = uint32(len(x.packs))
-		x.packs, x.number[p.ID] = append(x.packs, p.ID), n
+		x.packs, x.counts, x.number[p.ID] = append(x.packs, p.ID), append(x.counts, len(p.Pieces)), n
 	}
 	for _, b := range p.Pieces {
 		x.pieces[b.ID] = place{pack: n, offset: b.Offset, length: b.Length, plain: b.Plain, kind: b.Kind}

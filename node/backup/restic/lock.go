@@ -54,6 +54,17 @@ func (r *Repository) Locked(ctx context.Context, exclusive bool, fn func(context
 	return nil
 }
 
+// Reading is Locked for an fn that only reads. If no lock can be stored, as on a read-only or full disk, fn runs
+// without one. A Prune meanwhile can make it fail, but not read anything wrong: every piece is checked.
+func (r *Repository) Reading(ctx context.Context, fn func(context.Context) error) error {
+	called := false
+	err := r.Locked(ctx, false, func(ctx context.Context) error { called = true; return fn(ctx) })
+	if called || errors.Is(err, ErrLocked) || ctx.Err() != nil {
+		return err
+	}
+	return fn(ctx)
+}
+
 func (r *Repository) putLock(ctx context.Context, exclusive bool) (ID, error) {
 	host, _ := os.Hostname() // for people
 	return r.saveDocument(ctx, lockDir, lock{Time: time.Now(), Exclusive: exclusive, Hostname: host, Username: "root", PID: os.Getpid()})

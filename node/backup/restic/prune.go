@@ -70,10 +70,11 @@ func (r *Repository) used(ctx context.Context) (map[ID]bool, error) {
 }
 
 // repack stores the used pieces of packs that are mostly unused again, and returns the packs that
-// are to stay.
+// are to stay. It does the same if a pack has a piece that another one has, too, as after two backups
+// at the same time: the index has each piece once, and restic wants it to describe whole packs.
 func (r *Repository) repack(ctx context.Context, used map[ID]bool) (keep []packIndex, err error) {
 	drop := map[ID]bool{}
-	for _, p := range r.index.byPack() {
+	for i, p := range r.index.byPack() {
 		var all, needed uint32
 		for _, b := range p.Pieces {
 			all += b.Length
@@ -81,7 +82,7 @@ func (r *Repository) repack(ctx context.Context, used map[ID]bool) (keep []packI
 				needed += b.Length
 			}
 		}
-		if needed > all/2 {
+		if needed > all/2 && len(p.Pieces) == r.index.counts[i] {
 			continue
 		}
 		drop[p.ID] = true

@@ -334,6 +334,9 @@ func TestLocks(t *testing.T) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
+	if err := a.Locked(t.Context(), true, func(ctx context.Context) error { return b.Reading(ctx, nothing) }); !errors.Is(err, ErrLocked) {
+		t.Errorf("reading during a prune: %v", err)
+	}
 	if list, err := d.List(t.Context(), lockDir); err != nil || len(list) > 0 {
 		t.Errorf("locks are left: %v %v", list, err)
 	}
@@ -368,9 +371,14 @@ func testOriginalProgram(t *testing.T, program string, d Storage, address string
 	if _, local := d.(Dir); !local {
 		packs = 1 << 20
 	}
-	large := random(7, packs)
+	large, text := random(7, packs), bytes.Repeat([]byte("text "), 1000)
+	beside := reopen(t, d) // writes at the same time, so that two packs have the text
+	if err := beside.readIndex(t.Context()); err != nil {
+		t.Fatal(err)
+	}
 	first := mustBackup(t, r, map[string][]byte{"large": random(8, packs+1<<20)})
-	mustBackup(t, r, map[string][]byte{"large": large, "b/text": bytes.Repeat([]byte("text "), 1000), "b/empty": {}})
+	mustBackup(t, r, map[string][]byte{"large": large, "b/text": text, "b/empty": {}})
+	mustBackup(t, beside, map[string][]byte{"large": large, "b/text": text, "own": random(9, packs+2<<20)})
 	run("check", "--read-data")
 	if err := r.Prune(t.Context(), []Snapshot{first}); err != nil {
 		t.Fatal(err)
