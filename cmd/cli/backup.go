@@ -91,7 +91,7 @@ exit code is 1 if a part could not be read, or a command of an app has failed; t
 has the others.`,
 		Example: "  appliance backup create /mnt/backup --keep 30"}
 	request := a.backupFlags(cmd)
-	keep := cmd.Flags().Int("keep", 0, "delete the oldest backups until so many are left; 0 keeps all")
+	keep := cmd.Flags().Int("keep", 0, "delete the oldest backups of this cluster until so many are left; 0 keeps all")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		req, err := request(args)
 		if err != nil {
@@ -130,9 +130,9 @@ func (a *app) backupListCmd() *cobra.Command {
 			return err
 		}
 		return a.show(out, func(p *ui.Printer) {
-			p.Row("BACKUP", "TIME", "CLUSTER", "WITHOUT")
+			p.Row("BACKUP", "TIME", "CLUSTER", "CLUSTER ID", "WITHOUT")
 			for _, b := range out {
-				p.Row(b.ID, b.Time.Local().Format(time.DateTime), b.Cluster, ui.Or(strings.Join(b.Missing, " ")))
+				p.Row(b.ID, b.Time.Local().Format(time.DateTime), b.Cluster, b.ClusterID, ui.Or(strings.Join(b.Missing, " ")))
 			}
 		})
 	}
@@ -144,7 +144,10 @@ func (a *app) backupRestoreCmd() *cobra.Command {
 		Long: `Fill an empty cluster from a backup, the newest if you name none. Run it on the first
 machine of a new cluster, after appliance init and before you deploy anything. Apps,
 settings, secrets, images and volumes are as they were; the cluster keeps its own
-identity, CA and nodes. Then let the other machines join.`,
+identity, CA and nodes. Then let the other machines join.
+
+You must name a backup if the newest is not complete, or if the repository has those of
+several clusters. It is enough if the repository can be read.`,
 		Example: "  appliance init\n  appliance backup restore /mnt/backup"}
 	request := a.backupFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -56,6 +57,8 @@ type Volumes interface {
 	// Restore makes a volume on this master from what Backup has written. Nobody uses it before it is
 	// in the state.
 	Restore(ctx context.Context, name string, r io.Reader) (model.Volume, error)
+	// Empty returns a volume that this master creates when it is in the state.
+	Empty(name string) model.Volume
 	// Discard deletes a volume of Restore that did not get into the state.
 	Discard(model.Volume) error
 }
@@ -75,15 +78,51 @@ const (
 
 // Backup describes a backup.
 type Backup struct {
-	ID      string    `json:"id"`
-	Time    time.Time `json:"time"`
-	Cluster string    `json:"cluster"`           // name
-	Bytes   int64     `json:"bytes,omitempty"`   // of all files, without compression
-	Missing []string  `json:"missing,omitempty"` // what could not be read, such as "volumes/shop"
+	ID        string    `json:"id"`
+	Time      time.Time `json:"time"`
+	Cluster   string    `json:"cluster"`           // name
+	ClusterID string    `json:"clusterId"`         // a restored cluster has another one
+	Bytes     int64     `json:"bytes,omitempty"`   // of all files, without compression
+	Missing   []string  `json:"missing,omitempty"` // what could not be read, such as "volumes/shop"
+}
+
+// clusterPath is the only path of a backup: the id of its cluster. Unlike the name of the program, all versions of
+// restic keep that when they copy or tag a snapshot.
+var clusterPath = regexp.MustCompile(`^/n[a-z2-7]{16}$`)
+
+// origin returns the id of the cluster that has made a snapshot, "" if another program has.
+func origin(s restic.Snapshot) string {
+	if len(s.Paths) != 1 || !clusterPath.MatchString(s.Paths[0]) {
+		return ""
+	}
+	return s.Paths[0][1:]
+}
+
+// backups returns the snapshots that clusters have made, the oldest first.
+func backups(ctx context.Context, repo *restic.Repository) ([]restic.Snapshot, error) {
+	all, err := repo.Snapshots(ctx)
+	return slices.DeleteFunc(all, func(s restic.Snapshot) bool { return origin(s) == "" }), err
+}
+
+// own returns the backups of this cluster, the oldest first.
+func (s *Service) own(ctx context.Context, repo *restic.Repository) ([]restic.Snapshot, error) {
+	all, err := backups(ctx, repo)
+	snap := s.Store.Snapshot()
+	return slices.DeleteFunc(all, func(b restic.Snapshot) bool { return state.Clusters.Get(snap, origin(b)) == nil }), err
+}
+
+// lastComplete returns the index of the newest backup that lacks nothing, or -1.
+func lastComplete(all []restic.Snapshot) int {
+	for i, s := range slices.Backward(all) {
+		if len(describe(s).Missing) == 0 {
+			return i
+		}
+	}
+	return -1
 }
 
 func describe(s restic.Snapshot) Backup {
-	b := Backup{ID: s.ID.String()[:8], Time: s.Time, Cluster: s.Hostname}
+	b := Backup{ID: s.ID.String()[:8], Time: s.Time, Cluster: s.Hostname, ClusterID: origin(s)}
 	for _, tag := range s.Tags {
 		if name, ok := strings.CutPrefix(tag, missingTag); ok {
 			b.Missing = append(b.Missing, name)
@@ -96,7 +135,7 @@ func describe(s restic.Snapshot) Backup {
 // Changes that follow one another may be in different parts: the state is from the beginning, each
 // volume from the moment when it was copied.
 //
-// If keep is not 0, it then deletes old backups until that many are left.
+// If keep is not 0, it then deletes old backups of this cluster until that many are left.
 func (s *Service) Create(ctx context.Context, p Place, keep int, report func(string)) (b Backup, err error) {
 	repo, err := p.openOrCreate(ctx, report)
 	if err != nil {
@@ -128,21 +167,16 @@ func (s *Service) Create(ctx context.Context, p Place, keep int, report func(str
 	return b, p.explain(err)
 }
 
-// prune deletes the oldest backups until keep are left. It always leaves the newest complete one.
+// prune deletes the oldest backups of this cluster until keep are left. It always leaves the newest complete one.
 func (s *Service) prune(ctx context.Context, repo *restic.Repository, keep int) error {
 	return repo.Locked(ctx, true, func(ctx context.Context) error {
-		all, err := repo.Snapshots(ctx)
+		all, err := s.own(ctx, repo)
 		if err != nil || len(all) <= keep {
 			return err
 		}
 		old := all[:len(all)-keep]
-		if complete := func(s restic.Snapshot) bool { return len(describe(s).Missing) == 0 }; !slices.ContainsFunc(all[len(old):], complete) {
-			for i := len(old) - 1; i >= 0; i-- {
-				if complete(old[i]) {
-					old = slices.Delete(slices.Clone(old), i, i+1)
-					break
-				}
-			}
+		if i := lastComplete(all); i >= 0 && i < len(old) {
+			old = slices.Delete(old, i, i+1)
 		}
 		return repo.Prune(ctx, old)
 	})
@@ -169,7 +203,7 @@ func (s *Service) write(ctx context.Context, repo *restic.Repository, report fun
 	for c := range state.Clusters.All(snap) {
 		made.Hostname, made.Paths = c.Name, []string{"/" + c.ID}
 	}
-	earlier, err := newest(ctx, repo)
+	earlier, err := s.newest(ctx, repo)
 	if err != nil {
 		return made, err
 	}
@@ -189,9 +223,9 @@ func (s *Service) write(ctx context.Context, repo *restic.Repository, report fun
 	return repo.Commit(ctx, made, w.files)
 }
 
-// newest returns the files of the newest backup, none if there is no backup.
-func newest(ctx context.Context, repo *restic.Repository) (map[string]restic.File, error) {
-	all, err := repo.Snapshots(ctx)
+// newest returns the files of this cluster's newest backup, none if there is no backup.
+func (s *Service) newest(ctx context.Context, repo *restic.Repository) (map[string]restic.File, error) {
+	all, err := s.own(ctx, repo)
 	if err != nil || len(all) == 0 {
 		return nil, err
 	}
@@ -297,14 +331,14 @@ func (w *writer) volume(ctx context.Context, v *model.Volume) error {
 	return w.try(ctx, volumeDir+v.Name+volumeExt, "volumes/"+v.Name, func(to io.Writer) error { return w.Volumes.Backup(ctx, v.Name, to) })
 }
 
-// List returns the backups in a repository, the oldest first.
+// List returns the backups of all clusters in a repository, the oldest first.
 func (s *Service) List(ctx context.Context, p Place) ([]Backup, error) {
 	repo, err := p.open(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer repo.Close()
-	all, err := repo.Snapshots(ctx)
+	all, err := backups(ctx, repo)
 	out := []Backup{}
 	for _, s := range all {
 		out = append(out, describe(s))

@@ -10,9 +10,11 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -116,7 +118,7 @@ func (m *master) volume(t *testing.T, name, text string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	row.Env = "test"
+	row.Env, row.MaxBytes = "test", 1<<30
 	m.Must(&command.PutVolume{Volume: row})
 	m.content(t, name)
 }
@@ -218,6 +220,9 @@ func testRestoreIntoAnEmptyCluster(t *testing.T, at Place) {
 		if got := next.content(t, "shop"); got != "first" {
 			t.Errorf("the volume has %q", got)
 		}
+		if v := state.Volumes.Get(snap, "shop"); v.Env != "test" || v.MaxBytes != 1<<30 {
+			t.Errorf("the volume has lost its settings: %+v", v)
+		}
 		secret := state.Secrets.Get(snap, "pw")
 		value, err := next.secrets.Open(secret)
 		if err != nil || string(value) != "hunter2" {
@@ -264,20 +269,28 @@ func TestRestoreWithoutAnAnswerKeepsTheVolumes(t *testing.T) {
 	}
 }
 
-// What cannot be read is named, and the rest is there.
+// What cannot be read is named, and the rest is there for those who ask for it.
 func TestBackupWithoutAPart(t *testing.T) {
 	at := Place{Repository: t.TempDir(), Password: "correct horse"}
 	m := newMaster(t, "m")
 	m.volume(t, "shop", "text")
-	m.Must(&command.PutVolume{Volume: model.Volume{Name: "away", Primary: "gone"}})
+	complete := m.create(t, at, 0)
+	m.Must(&command.PutVolume{Volume: model.Volume{Name: "away", Primary: "gone", MaxBytes: 1 << 20, UID: 999}})
 	made, err := m.Create(t.Context(), at, 0, quiet)
 	if err != nil || !slices.Equal(made.Missing, []string{"volumes/away"}) {
 		t.Fatalf("%+v %v", made, err)
 	}
 	next := newMaster(t, "next")
-	out, err := next.Restore(t.Context(), at, "", quiet)
-	if err != nil || !slices.Equal(out.Empty, []string{"away"}) || next.content(t, "shop") != "text" {
+	_, err = next.Restore(t.Context(), at, "", quiet)
+	if model.CodeOf(err) != model.CodeConflict || !strings.Contains(err.Error(), "volumes/away") || !strings.Contains(err.Error(), complete) {
+		t.Fatalf("without an id: %v", err)
+	}
+	out, err := next.Restore(t.Context(), at, made.ID, quiet)
+	if err != nil || !slices.Equal(out.Empty, []string{"away"}) || next.content(t, "shop") != "text" || next.content(t, "away") != "" {
 		t.Errorf("%+v %v", out, err)
+	}
+	if v := state.Volumes.Get(next.Cluster.Store.Snapshot(), "away"); v.MaxBytes != 1<<20 || v.UID != 999 {
+		t.Errorf("the empty volume has lost its settings: %+v", v)
 	}
 }
 
@@ -360,13 +373,8 @@ func TestOldBackupsAreDeleted(t *testing.T) {
 	}
 	left := func(want ...string) {
 		t.Helper()
-		all, err := m.List(t.Context(), at)
-		var got []string
-		for _, b := range all {
-			got = append(got, b.ID)
-		}
-		if err != nil || !slices.Equal(got, want) {
-			t.Errorf("there are %v, want %v; %v", got, want, err)
+		if got := m.listed(t, at); !slices.Equal(got, want) {
+			t.Errorf("there are %v, want %v", got, want)
 		}
 	}
 	first, second := create(0), create(0)
@@ -381,4 +389,98 @@ func TestOldBackupsAreDeleted(t *testing.T) {
 	m.Must(&command.PutVolume{Volume: model.Volume{Name: "away", Primary: "gone"}})
 	left(third, create(1, "volumes/away"))
 	left(third, create(1, "volumes/away"))
+}
+
+// listed returns the ids of the backups in a repository.
+func (m *master) listed(t *testing.T, at Place) (ids []string) {
+	t.Helper()
+	all, err := m.List(t.Context(), at)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, b := range all {
+		ids = append(ids, b.ID)
+	}
+	return ids
+}
+
+func (m *master) create(t *testing.T, at Place, keep int) string {
+	t.Helper()
+	b, err := m.Create(t.Context(), at, keep, quiet)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b.ID
+}
+
+// A restored cluster may be a trial beside the original. It has the same apps, and often the same name.
+func TestClustersShareARepository(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	original, trial, next := newMaster(t, "m"), newMaster(t, "m"), newMaster(t, "m")
+	original.volume(t, "shop", "text")
+	theirs := original.create(t, at, 1)
+	if _, err := trial.Restore(t.Context(), at, "", quiet); err != nil {
+		t.Fatal(err)
+	}
+	trial.content(t, "shop")
+	trial.create(t, at, 1)
+	own := trial.create(t, at, 1)
+	if got := trial.listed(t, at); !slices.Equal(got, []string{theirs, own}) {
+		t.Errorf("there are %v, want %s and %s", got, theirs, own)
+	}
+	_, err := next.Restore(t.Context(), at, "", quiet)
+	if model.CodeOf(err) != model.CodeConflict || !strings.Contains(err.Error(), theirs) || !strings.Contains(err.Error(), own) {
+		t.Fatalf("without an id: %v", err)
+	}
+	if _, err := next.Restore(t.Context(), at, theirs, quiet); err != nil || next.content(t, "shop") != "text" {
+		t.Error(err)
+	}
+}
+
+// What the user has stored with restic is neither deleted nor taken for a backup of a cluster.
+func TestRepositoryOfRestic(t *testing.T) {
+	program := needs.Tool(t, "restic", "restic")
+	at, home := Place{Repository: t.TempDir(), Password: "correct horse"}, t.TempDir()
+	run := func(args ...string) string {
+		t.Helper()
+		cmd := exec.Command(program, append([]string{"--no-cache", "-q", "-r", at.Repository}, args...)...)
+		cmd.Env = append(os.Environ(), "RESTIC_PASSWORD="+at.Password)
+		out, err := cmd.CombinedOutput()
+		if err != nil {
+			t.Fatalf("restic %s: %v\n%s", strings.Join(args, " "), err, out)
+		}
+		return string(out)
+	}
+	photo := filepath.Join(home, "photo")
+	if err := os.WriteFile(photo, []byte("a cat"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	m := newMaster(t, "m")
+	m.create(t, at, 1)
+	run("backup", "--host", "m", home)
+	own := m.create(t, at, 1)
+	run("check", "--read-data")
+	if got := run("dump", "--path", home, "latest", photo); got != "a cat" {
+		t.Errorf("the photo is %q", got)
+	}
+	run("backup", "--host", "m", home)
+	if got := m.listed(t, at); !slices.Equal(got, []string{own}) {
+		t.Errorf("there are %v, want %s", got, own)
+	}
+	if out, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil || out.ID != own {
+		t.Errorf("%+v %v", out, err)
+	}
+}
+
+func TestRestoreFromAReadOnlyDisk(t *testing.T) {
+	at := Place{Repository: needs.Disk(t, "8m"), Password: "correct horse"}
+	m, next := newMaster(t, "m"), newMaster(t, "next")
+	m.volume(t, "shop", "text")
+	m.create(t, at, 0)
+	if err := syscall.Mount("", at.Repository, "", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := next.Restore(t.Context(), at, "", quiet); err != nil || next.content(t, "shop") != "text" {
+		t.Error(err)
+	}
 }

@@ -29,14 +29,15 @@ type Restored struct {
 }
 
 // Restore fills this cluster, which must be empty, from a backup: that with the id, or the newest if
-// id is empty. The cluster keeps its own identity, CA and nodes. Apps start when everything is here.
+// id is empty and that is beyond doubt. The cluster keeps its own identity, CA and nodes. Apps
+// start when everything is here.
 func (s *Service) Restore(ctx context.Context, p Place, id string, report func(string)) (out Restored, err error) {
 	repo, err := p.open(ctx)
 	if err != nil {
 		return out, err
 	}
 	defer repo.Close()
-	err = repo.Locked(ctx, false, func(ctx context.Context) error {
+	err = repo.Reading(ctx, func(ctx context.Context) error {
 		from, err := find(ctx, repo, p, id)
 		if err != nil {
 			return err
@@ -54,7 +55,7 @@ func (s *Service) Restore(ctx context.Context, p Place, id string, report func(s
 
 // find returns the backup whose id begins with id, or the newest.
 func find(ctx context.Context, repo *restic.Repository, p Place, id string) (restic.Snapshot, error) {
-	all, err := repo.Snapshots(ctx)
+	all, err := backups(ctx, repo)
 	if err != nil {
 		return restic.Snapshot{}, err
 	}
@@ -64,8 +65,34 @@ func find(ctx context.Context, repo *restic.Repository, p Place, id string) (res
 		return restic.Snapshot{}, model.Errorf(model.CodeNotFound, "there is no such backup in %s", p.Repository).Try("list them: appliance backup list %s", p.Repository)
 	case len(all) > 1 && id != "":
 		return restic.Snapshot{}, model.Errorf(model.CodeInvalid, "%d backups begin with %s", len(all), id).Try("give more of the id")
+	case id == "":
+		err = checkNewest(all, p)
 	}
-	return all[len(all)-1], nil
+	return all[len(all)-1], err
+}
+
+// checkNewest returns an error if the user may not want the newest backup. A cluster can be filled only once.
+func checkNewest(all []restic.Snapshot, p Place) error {
+	newest := map[string]string{} // by id of the cluster
+	for _, s := range all {
+		b := describe(s)
+		newest[b.ClusterID] = fmt.Sprintf("%s of %s, %s", b.Time.Local().Format(time.DateTime), b.Cluster, b.ID)
+	}
+	if len(newest) > 1 {
+		return model.Errorf(model.CodeConflict, "%s has backups of %d clusters", p.Repository, len(newest)).
+			Because("their newest are: %s", strings.Join(slices.Sorted(maps.Values(newest)), "; ")).
+			Try("name one: appliance backup restore %s BACKUP; nothing was changed", p.Repository)
+	}
+	last := describe(all[len(all)-1])
+	if len(last.Missing) == 0 {
+		return nil
+	}
+	fix := fmt.Sprintf("to do without these parts: appliance backup restore %s %s", p.Repository, last.ID)
+	if i := lastComplete(all); i >= 0 {
+		b := describe(all[i])
+		fix = fmt.Sprintf("restore the complete one of %s: appliance backup restore %s %s; %s", b.Time.Local().Format(time.DateTime), p.Repository, b.ID, fix)
+	}
+	return model.Errorf(model.CodeConflict, "the newest backup is not complete").Because("it lacks %s", strings.Join(last.Missing, ", ")).Try("%s; nothing was changed", fix)
 }
 
 // reader restores the files of one backup.
@@ -130,18 +157,19 @@ func (r *reader) state(ctx context.Context) ([]byte, archive.Header, *state.Snap
 // volumes makes the volumes of the backup on this master. The state does not have them yet.
 func (r *reader) volumes(ctx context.Context, then *state.Snapshot, out *Restored) (made []model.Volume, err error) {
 	for v := range state.Volumes.All(then) {
-		f, ok := r.files[volumeDir+v.Name+volumeExt]
-		if !ok {
+		next := r.Volumes.Empty(v.Name)
+		if f, ok := r.files[volumeDir+v.Name+volumeExt]; ok {
+			r.report("restoring volume " + v.Name)
+			if next, err = r.Volumes.Restore(ctx, v.Name, r.repo.Read(ctx, f)); err != nil {
+				return made, err
+			}
+			out.Volumes = append(out.Volumes, v.Name)
+		} else {
 			out.Empty = append(out.Empty, v.Name)
-			continue
 		}
-		r.report("restoring volume " + v.Name)
-		next, err := r.Volumes.Restore(ctx, v.Name, r.repo.Read(ctx, f))
-		if err != nil {
-			return made, err
+		if !v.Local { // that is created on the node of its first task
+			made = append(made, next.WithSettings(v))
 		}
-		next.Env = v.Env
-		made, out.Volumes = append(made, next), append(out.Volumes, v.Name)
 	}
 	return made, nil
 }

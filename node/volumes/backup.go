@@ -73,10 +73,15 @@ func (v *Service) pack(identity string, w io.Writer) error {
 	return out.Close()
 }
 
+// Empty returns the row of a new volume of this master. It is not in the state yet.
+func (v *Service) Empty(name string) model.Volume {
+	return begin(v.Store.Snapshot(), model.Volume{Name: name, Primary: v.Node.ID})
+}
+
 // Restore makes a volume on this master from what Backup has written. It is served, but nobody can
 // use it before PutVolume has added it to the state.
 func (v *Service) Restore(ctx context.Context, name string, in io.Reader) (model.Volume, error) {
-	vol := begin(v.Store.Snapshot(), model.Volume{Name: name, Primary: v.Node.ID})
+	vol := v.Empty(name)
 	r, err := v.server.Restore(vol.Identity())
 	if err != nil {
 		return vol, err

@@ -119,6 +119,12 @@ func (v *Volume) Identity() string {
 	return v.Name + "@" + v.ID
 }
 
+// WithSettings returns v with what users have chosen for another volume.
+func (v Volume) WithSettings(of *Volume) Volume {
+	v.Env, v.MaxBytes, v.UID, v.GID, v.Mode = of.Env, of.MaxBytes, of.UID, of.GID, of.Mode
+	return v
+}
+
 // VolumeName returns the name in a volume's identity.
 func VolumeName(identity string) string {
 	name, _, _ := strings.Cut(identity, "@")
