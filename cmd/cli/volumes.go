@@ -5,7 +5,6 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
-	"time"
 
 	"appliance/cmd/cli/ui"
 	"appliance/node/api"
@@ -90,10 +89,11 @@ func (a *app) volumesCloneCmd() *cobra.Command {
 	return &cobra.Command{
 		Use: "clone NAME NEW", Short: "Copy a volume to a new one while it is in use", Args: cobra.ExactArgs(2),
 		Long: `Copy a volume to a new one, for example to try an upgrade with real data. The copy has
-everything from one moment, while apps go on writing. It needs as much space.`,
+everything from one moment, while apps go on writing. It needs as much space. It
+has the same limit, and apps of all environments can mount it.`,
 		Example: "  appliance volumes clone notejam-production notejam-test",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.cloneVolume(cmd, api.CloneVolume{From: args[0], To: args[1]}, args[1]+" is complete")
+			return a.cloneVolume(cmd, api.CloneVolume{From: args[0], To: args[1]}, "%[2]s is complete")
 		},
 	}
 }
@@ -102,12 +102,11 @@ func (a *app) volumesSnapshotCmd() *cobra.Command {
 	return &cobra.Command{
 		Use: "snapshot NAME", Short: "Keep the present state of a volume", Args: cobra.ExactArgs(1),
 		Long: `Keep the present state of a volume, such as before an upgrade of its app. The snapshot
-is a volume with the time in its name. It needs as much space as the volume. On the
-same machines it is no backup: see appliance backup.`,
+is a volume with the time in its name, for the same environment. It needs as much space
+as the volume. On the same machines it is no backup: see appliance backup.`,
 		Example: "  appliance volumes snapshot notejam-test\n  appliance volumes restore notejam-test notejam-test.20261224-071500",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			name := args[0] + "." + time.Now().UTC().Format("20060102-150405")
-			return a.cloneVolume(cmd, api.CloneVolume{From: args[0], To: name}, fmt.Sprintf("the snapshot is %[2]s; to return to it: appliance volumes restore %[1]s %[2]s", args[0], name))
+			return a.cloneVolume(cmd, api.CloneVolume{From: args[0]}, "the snapshot is %[2]s; to return to it: appliance volumes restore %[1]s %[2]s")
 		},
 	}
 }
@@ -116,20 +115,22 @@ func (a *app) volumesRestoreCmd() *cobra.Command {
 	return &cobra.Command{
 		Use: "restore NAME SNAPSHOT", Short: "Replace the data of a volume with that of a snapshot", Args: cobra.ExactArgs(2),
 		Long: `Replace the data of a volume with that of a snapshot, or of any other volume. The
-present data is deleted. Stop the apps that use the volume first. The snapshot stays.`,
+present data is deleted; the limit and the environment stay. Stop the apps that use the
+volume first. The snapshot stays, too.`,
 		Example: "  appliance scale notejam 0 --env test\n  appliance volumes restore notejam-test notejam-test.20261224-071500",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.cloneVolume(cmd, api.CloneVolume{From: args[1], To: args[0], Replace: true}, args[0]+" has the data of "+args[1])
+			return a.cloneVolume(cmd, api.CloneVolume{From: args[1], To: args[0], Replace: true}, "%[2]s has the data of %[1]s")
 		},
 	}
 }
 
+// cloneVolume sends a request. done is a format for the names of the original and the copy.
 func (a *app) cloneVolume(cmd *cobra.Command, in api.CloneVolume, done string) error {
 	var out api.CloneVolume
 	if err := a.work(cmd, "/volumes/clone", in, &out); err != nil {
 		return err
 	}
-	return a.show(out, func(p *ui.Printer) { p.Line("%s", done) })
+	return a.show(out, func(p *ui.Printer) { p.Line(done, out.From, out.To) })
 }
 
 func (a *app) volumesRemoveCmd() *cobra.Command {

@@ -19,6 +19,8 @@ type Volumes interface {
 	Clone(ctx context.Context, from, to string, replace bool) error
 	// Status returns what the primaries know about their volumes, by identity.
 	Status(ctx context.Context) map[string]model.VolumeStatus
+	// Snapshot is Clone to a volume with the same settings, whose name it returns.
+	Snapshot(ctx context.Context, of string) (string, error)
 	// Files answers a request of shell.Run for an action on the volume's files.
 	Files(w http.ResponseWriter, r *http.Request, vol *model.Volume, do shell.Action) error
 }
@@ -42,7 +44,7 @@ type ResizeVolume struct {
 // CloneVolume is the body of POST /volumes/clone.
 type CloneVolume struct {
 	From    string `json:"from"`
-	To      string `json:"to"`
+	To      string `json:"to"`                // "": a snapshot, whose name is in the answer
 	Replace bool   `json:"replace,omitempty"` // To exists, and its data is deleted
 }
 
@@ -68,13 +70,17 @@ func (s *Server) volumeRoutes() {
 		if err := strict(http.MaxBytesReader(w, r.Body, maxBody), in); err != nil {
 			return model.Errorf(model.CodeInvalid, "the request is not valid").Because("%v", err)
 		}
-		if err := checkVolumeName(in.To); err != nil {
+		if err := checkVolumeName(in.To); err != nil && (in.To != "" || in.Replace) {
 			return err
 		}
 		if err := s.Cluster.Sync(r.Context()); err != nil {
 			return err
 		}
-		inSteps(w, r, func(ctx context.Context, _ func(string)) (any, error) {
+		inSteps(w, r, func(ctx context.Context, _ func(string)) (_ any, err error) {
+			if in.To == "" {
+				in.To, err = s.Volumes.Snapshot(ctx, in.From)
+				return in, err
+			}
 			return in, s.Volumes.Clone(ctx, in.From, in.To, in.Replace)
 		})
 		return nil

@@ -3,6 +3,8 @@ package volumes
 import (
 	"context"
 	"errors"
+	"fmt"
+	"hash/crc32"
 	"io"
 	"time"
 
@@ -11,14 +13,45 @@ import (
 	"appliance/raft/state"
 )
 
-// Clone makes the volume to, with what from has at one moment. Apps can use from meanwhile. If to exists, replace
-// must be true, and no task may mount it; its data is deleted then. This master serves the new volume.
+// Clone makes the volume to, with what from has at one moment. Apps can use from meanwhile. A new volume has the limit
+// of from, and is for all environments. With replace, to must exist and no task may mount it; it loses its data, and
+// keeps its settings. This master serves the new volume.
 func (v *Service) Clone(ctx context.Context, from, to string, replace bool) error {
-	source := state.Volumes.Get(v.Store.Snapshot(), from)
-	old := state.Volumes.Get(v.Store.Snapshot(), to)
+	return v.clone(ctx, from, to, replace, func(source model.Volume) *model.Volume {
+		if replace {
+			return state.Volumes.Get(v.Store.Snapshot(), to)
+		}
+		source.Env = ""
+		return &source
+	})
+}
+
+// Snapshot is Clone to a volume with all settings of the original, and the time in its name, which it returns.
+func (v *Service) Snapshot(ctx context.Context, of string) (string, error) {
+	name := snapshotName(of, time.Now())
+	return name, v.clone(ctx, of, name, false, func(source model.Volume) *model.Volume { return &source })
+}
+
+// snapshotName shortens a name that leaves no room for the time. A checksum stands for its end, where the volumes of
+// instances differ.
+func snapshotName(of string, at time.Time) string {
+	suffix := at.UTC().Format(".20060102-150405")
+	if !model.ValidVolumeName(of+suffix) && model.ValidVolumeName(of) {
+		of = fmt.Sprintf("%.38s-%08x", of, crc32.ChecksumIEEE([]byte(of)))
+	}
+	return of + suffix
+}
+
+// clone does the work of Clone. After the copy, settings returns the volume whose settings the new one gets, or nil if
+// that was removed meanwhile.
+func (v *Service) clone(ctx context.Context, from, to string, replace bool, settings func(source model.Volume) *model.Volume) error {
+	snap := v.Store.Snapshot()
+	source, old := state.Volumes.Get(snap, from), state.Volumes.Get(snap, to)
 	switch {
 	case source == nil:
-		return model.Errorf(model.CodeNotFound, "no volume is called %s", from).Try("list them with: appliance volumes")
+		return missing(from)
+	case old == nil && replace:
+		return missing(to)
 	case source.Local || old != nil && old.Local:
 		return model.Errorf(model.CodeConflict, "volume %s cannot be copied to %s", from, to).Because("local volumes are directories on the disks of their nodes").
 			Try("copy files with appliance cp")
@@ -26,14 +59,18 @@ func (v *Service) Clone(ctx context.Context, from, to string, replace bool) erro
 		return model.Errorf(model.CodeInvalid, "volume %s cannot be copied to itself", from)
 	case old != nil && !replace:
 		return taken(to)
+	case replace:
+		if err := command.CheckUnmounted(snap, to); err != nil { // the log decides, but the copy may take hours
+			return err
+		}
 	}
 	made, err := v.duplicate(ctx, source, to)
-	if old != nil {
-		made.Env = old.Env
+	like, unsure := settings(*source), false
+	if err == nil && like == nil {
+		err = missing(to)
 	}
-	unsure := false
 	if err == nil {
-		unsure, err = v.install(ctx, made, old != nil)
+		unsure, err = v.install(ctx, made.WithSettings(like), replace)
 	}
 	if err != nil && !unsure && made.ID != "" {
 		err = errors.Join(err, v.Discard(made))
@@ -41,7 +78,7 @@ func (v *Service) Clone(ctx context.Context, from, to string, replace bool) erro
 	return err
 }
 
-// duplicate makes a volume on this master with the data and settings of another one. It is not in the state yet.
+// duplicate makes a volume on this master with the data of another one. It is not in the state yet.
 func (v *Service) duplicate(ctx context.Context, source *model.Volume, to string) (model.Volume, error) {
 	r, w := io.Pipe()
 	done := make(chan struct{})
@@ -52,7 +89,6 @@ func (v *Service) duplicate(ctx context.Context, source *model.Volume, to string
 	made, err := v.Restore(ctx, to, r)
 	r.CloseWithError(errors.New("the copy has ended"))
 	<-done
-	made.MaxBytes = source.MaxBytes
 	return made, err
 }
 
@@ -81,6 +117,10 @@ func (v *Service) install(ctx context.Context, made model.Volume, replace bool) 
 		return false, taken(made.Name)
 	}
 	return false, nil
+}
+
+func missing(name string) error {
+	return model.Errorf(model.CodeNotFound, "no volume is called %s", name).Try("list them with: appliance volumes")
 }
 
 func taken(name string) error {

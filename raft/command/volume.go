@@ -136,16 +136,24 @@ type DeleteVolume struct {
 	At   time.Time `json:"at,omitzero" level:"3"`
 }
 
-func (c *DeleteVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
-	for t := range state.Tasks.All(&tx.Snapshot) {
+// CheckUnmounted returns an error if a live task mounts the volume.
+func CheckUnmounted(s *state.Snapshot, volume string) *model.Error {
+	for t := range state.Tasks.All(s) {
 		if !t.Live() {
 			continue
 		}
-		for _, claim := range Claims(&tx.Snapshot, t) {
-			if claim.Volume == c.Name {
-				return nil, model.Errorf(model.CodeConflict, "volume %s is in use", c.Name).Because("task %s mounts it", t.ID).Try("stop the app first")
+		for _, claim := range Claims(s, t) {
+			if claim.Volume == volume {
+				return model.Errorf(model.CodeConflict, "volume %s is in use", volume).Because("task %s mounts it", t.ID).Try("stop the app first")
 			}
 		}
+	}
+	return nil
+}
+
+func (c *DeleteVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
+	if err := CheckUnmounted(&tx.Snapshot, c.Name); err != nil {
+		return nil, err
 	}
 	old := state.Volumes.Get(&tx.Snapshot, c.Name)
 	if old == nil {

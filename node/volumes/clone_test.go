@@ -1,0 +1,53 @@
+package volumes
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"appliance/raft/command"
+	"appliance/raft/command/commandtest"
+	"appliance/raft/model"
+	"appliance/raft/state"
+)
+
+func TestSnapshotAndRestore(t *testing.T) {
+	c := commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}})
+	c.Must(&command.RegisterNode{Node: model.Node{ID: "id-mm1", Name: "mm1", Role: model.RoleMaster, Status: model.NodeReady, Level: command.Speaks}})
+	v := storage(t, c, "id-mm1", t.TempDir())
+	v.Node.Data = t.TempDir()
+	name := strings.Repeat("a", 62) + "1"
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: name, Env: "test", Primary: "id-mm1", InSync: []string{"id-mm1"}, ID: "1", MaxBytes: 1 << 30}})
+	serve := func() {
+		t.Helper()
+		if !v.adopt(t.Context(), c.Store.Snapshot()) {
+			t.Fatal("not served")
+		}
+	}
+	serve()
+	get := func(name string) *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), name) }
+	snapshot, err := v.Snapshot(t.Context(), name)
+	if got := get(snapshot); err != nil || !model.ValidVolumeName(snapshot) || got.Env != "test" || got.MaxBytes != 1<<30 {
+		t.Fatalf("the snapshot is %+v, %v", got, err)
+	}
+	if now := time.Now(); snapshotName(name, now) == snapshotName(name[:62]+"2", now) {
+		t.Error("the snapshots of two instances have one name")
+	}
+
+	serve()
+	c.Must(&command.ResizeVolume{Name: name, MaxBytes: 2 << 30})
+	if err := v.Clone(t.Context(), snapshot, name, true); err != nil || get(name).MaxBytes != 2<<30 {
+		t.Errorf("after the restore: %+v, %v", get(name), err)
+	}
+	if err := v.Clone(t.Context(), snapshot, "mistyped", true); model.CodeOf(err) != model.CodeNotFound || get("mistyped") != nil {
+		t.Errorf("into a volume that does not exist: %v", err)
+	}
+
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "unreadable", Primary: "gone"}})
+	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: name, Path: "/data"}}})
+	c.Run("db.1", "/test/db", "mm1")
+	if err := v.Clone(t.Context(), "unreadable", name, true); err == nil || !strings.Contains(err.Error(), "is in use") {
+		t.Errorf("a volume in use is not refused before the copy: %v", err)
+	}
+}
