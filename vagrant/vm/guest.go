@@ -19,7 +19,7 @@ const (
 	network   = "192.168.57."
 	packages  = "systemd-sysv,udev,kmod,dbus,iproute2,openssh-server,linux-image-cloud-amd64,nfs-ganesha,nfs-ganesha-vfs"
 	// programs are what the bench runs on volumes.
-	programs = "git,npm,php-cli,postgresql-15"
+	programs = "git npm php-cli postgresql-15"
 	// cluster is the part in the lab: masters, and an agent without the kernel's NFS client.
 	cluster = `name: demo
 network: 192.168.57.0/24
@@ -42,7 +42,7 @@ func (t *test) file(name string) string { return filepath.Join(t.dir, name) }
 func (t *test) image(ctx context.Context) error {
 	more := ""
 	if t.bench {
-		more = "," + programs
+		more = programs
 	}
 	if made, err := os.ReadFile(t.file("packages")); err == nil && string(made) == packages+more {
 		return nil
@@ -53,6 +53,12 @@ func (t *test) image(ctx context.Context) error {
 	}
 	const script = `set -e
 debootstrap --variant=minbase --include=$2 bookworm $1/root
+if [ -n "$3" ]; then # debootstrap cannot resolve the dependencies of npm
+	printf '#!/bin/sh\nexit 101\n' | install /dev/stdin $1/root/usr/sbin/policy-rc.d
+	echo create_main_cluster=false | install -D -m 644 /dev/stdin $1/root/etc/postgresql-common/createcluster.d/none.conf
+	unshare --mount sh -ec 'mount -t proc proc $0/proc; export DEBIAN_FRONTEND=noninteractive
+		chroot $0 apt-get -q update; chroot $0 apt-get -qy --no-install-recommends install $1' $1/root "$3"
+fi
 ssh-keygen -q -t ed25519 -N '' -f $1/key
 install -D -m 600 $1/key.pub $1/root/root/.ssh/authorized_keys
 mkdir -p $1/root/vagrant
@@ -66,8 +72,8 @@ truncate -s 6G $1/debian.new
 mke2fs -q -F -t ext4 -d $1/root $1/debian.new
 mv $1/debian.new $1/debian.img
 rm -rf $1/root
-printf %s "$2" >$1/packages`
-	_, err := output(ctx, "sh", "-c", script, "sh", t.dir, packages+more)
+printf %s "$2$3" >$1/packages`
+	_, err := output(ctx, "sh", "-c", script, "sh", t.dir, packages, more)
 	if err == nil {
 		t.say("Debian 12 installed in a disk image")
 	}
