@@ -36,6 +36,7 @@ type memory struct {
 	mu      sync.Mutex
 	full    map[netip.Addr]time.Time // when a visitor's bucket is full again
 	open    map[netip.Addr]int       // requests in progress
+	total   int                      // their sum
 	key     [sha256.Size]byte
 	allowed map[[sha256.Size]byte]bool // logins whose password was right
 	checks  singleflight.Group         // by login: browsers send many requests at once
@@ -106,8 +107,8 @@ func (o *options) guard(x *exchange, m *memory) bool {
 			return true
 		}
 	}
-	if most := o.rules.MaxInFlight; most > 0 {
-		if !m.enter(visitorKey(addr), most) {
+	if each, all := o.rules.MaxInFlight, o.rules.MaxInFlightTotal; each > 0 || all > 0 {
+		if most := m.enter(visitorKey(addr), each, all); most > 0 {
 			x.w.Header().Set("Retry-After", "1")
 			x.page(http.StatusTooManyRequests, "Too many requests", fmt.Sprintf("Only %d at the same time are allowed.", most))
 			return true
@@ -153,20 +154,25 @@ func (m *memory) forget() {
 	delete(m.full, oldest)
 }
 
-// enter counts a request in progress, unless the visitor has most already.
-func (m *memory) enter(client netip.Addr, most int) bool {
+// enter counts a request in progress, or returns the limit that is reached: that for each visitor, or that for all. 0 is none.
+func (m *memory) enter(client netip.Addr, each, all int) (reached int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.open[client] >= most {
-		return false
+	switch {
+	case each > 0 && m.open[client] >= each:
+		return each
+	case all > 0 && m.total >= all:
+		return all
 	}
 	m.open[client]++
-	return true
+	m.total++
+	return 0
 }
 
 func (m *memory) exit(client netip.Addr) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.total--
 	if m.open[client]--; m.open[client] == 0 {
 		delete(m.open, client)
 	}

@@ -207,6 +207,53 @@ func TestRequestsAtTheSameTime(t *testing.T) {
 	wait(t, "a free place", func() bool { return in.ask(t, "GET", nil).StatusCode == 200 })
 }
 
+func TestRequestsOfAllVisitorsAtTheSameTime(t *testing.T) {
+	in := startIngress(t, Server{})
+	in.Trust([]netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")})
+	begun, end := make(chan bool, 100), make(chan bool)
+	b, _ := backend(t, "a", func(http.ResponseWriter, *http.Request) { begun <- true; <-end })
+	in.rules(t, model.Route{MaxInFlight: 1, MaxInFlightTotal: 2}, b)
+	from := func(visitor string) int {
+		r := in.request(t, "GET", "/", nil)
+		r.Header.Set("X-Forwarded-For", visitor)
+		code, _ := in.do(t, r)
+		return code
+	}
+	var wg sync.WaitGroup
+	for _, visitor := range []string{"192.0.2.1", "192.0.2.2"} {
+		wg.Go(func() { from(visitor) })
+		<-begun
+		if code := from(visitor); code != 429 {
+			t.Errorf("%s again: %d", visitor, code)
+		}
+	}
+	if code := from("192.0.2.3"); code != 429 {
+		t.Errorf("a third visitor: %d", code)
+	}
+	close(end)
+	wg.Wait()
+	wait(t, "a free place", func() bool { return from("192.0.2.3") == 200 })
+}
+
+func TestTextPrefixProtectsLongerNames(t *testing.T) {
+	in := startIngress(t, Server{})
+	b, _ := backend(t, "a", named("a"))
+	tab, err := NewTable([]Route{{Host: "app", Service: "svc"},
+		{Host: "app", PathPrefix: "/admin", Service: "svc", Rules: &model.Route{TextPrefix: true, AllowIPs: []string{"192.0.2.1"}}}},
+		[]Service{{Name: "svc", Backends: []Backend{b}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	in.Swap(tab)
+	for path, want := range map[string]int{"/admin": 403, "/admin/a": 403, "/admin.php": 403, "/administrator": 403, "/ADMIN.php": 400, "/admi": 200, "/a/admin": 200} {
+		r := in.request(t, "GET", path, nil)
+		r.Close = true // so that each begins at the engine
+		if code, _ := in.do(t, r); code != want {
+			t.Errorf("%s: %d, want %d", path, code, want)
+		}
+	}
+}
+
 // three returns instances that say their names.
 func three(t *testing.T) (out []Backend) {
 	for _, id := range []string{"a", "b", "c"} {

@@ -15,7 +15,7 @@ type Route struct {
 	// name ("*.example.com"), or "*" for every host. Case and port are ignored.
 	Host string `json:"host"`
 	// PathPrefix matches whole segments: "/api" takes /api and /api/x, not
-	// /apix. Empty is "/".
+	// /apix, unless Rules has TextPrefix. Empty is "/".
 	PathPrefix string  `json:"pathPrefix,omitempty"`
 	Service    string  `json:"service"`
 	Options    Options `json:"options,omitzero"`

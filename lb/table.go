@@ -100,7 +100,7 @@ func matchPath(routes []Route, path string, fold bool) (Route, bool) {
 	for _, r := range routes {
 		n := len(r.PathPrefix)
 		if len(path) >= n && (path[:n] == r.PathPrefix || fold && strings.EqualFold(path[:n], r.PathPrefix)) &&
-			(len(path) == n || n == 0 || path[n] == '/') {
+			(len(path) == n || n == 0 || path[n] == '/' || r.Rules != nil && r.Rules.TextPrefix) {
 			return r, true
 		}
 	}

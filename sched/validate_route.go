@@ -146,4 +146,5 @@ func validateVisitors(f *faults, at string, r *model.Route) {
 		f.check(l.Burst >= 0 && l.Burst <= maxRate, at+"/rateLimit/burst", "must be between 0 and %d", maxRate)
 	}
 	f.check(r.MaxInFlight >= 0, at+"/maxInFlight", "is negative")
+	f.check(r.MaxInFlightTotal >= 0, at+"/maxInFlightTotal", "is negative")
 }

@@ -184,7 +184,7 @@ func (rd *reader) compare(guarded *route) {
 			rd.unsupported("traefik.priority", ": Traefik prefers the router %s, but here the exact host and then the longest path count, so %s%s would be without its protection. Give %s the same middlewares, or a higher priority",
 				guarded.name, open.Host, max(open.Path, guarded.Path), open.name)
 		case guarded.text && open.Path != guarded.Path && below(guarded.Path, open.Path):
-			rd.warn("paths match whole segments here: %[1]s%[2]s protects %[2]s and %[2]s/x, but %[2]s.php and %[2]sx are without that protection. Name such paths, too; if there are none, write %[2]s/", guarded.Host, guarded.Path)
+			guarded.TextPrefix = true
 		}
 	}
 }

@@ -74,9 +74,9 @@ func TestRoutesOfLabels(t *testing.T) {
 			R.all.middlewares=m
 			M.m.redirectscheme.scheme=https`, `{"host":"a","redirect":true,"basicAuth":["me:x"]}`, ""},
 		{"text prefix", "R.a.rule=Host('a')\nR.b.rule=Host('a') && PathPrefix('/admin')\nR.b.middlewares=login",
-			`{"host":"a"},{"host":"a","path":"/admin","basicAuth":["me:x"]}`, "/admin.php"},
+			`{"host":"a"},{"host":"a","path":"/admin","textPrefix":true,"basicAuth":["me:x"]}`, ""},
 		{"text prefix of marathon-lb", "HAPROXY_0_VHOST=a\nHAPROXY_0_PATH=/admin\nHAPROXY_0_AUTH=r:me:x\nR.a.rule=Host('a')",
-			`{"host":"a"},{"host":"a","port":0,"path":"/admin","basicAuth":["me:x"]}`, "/admin.php"},
+			`{"host":"a"},{"host":"a","port":0,"path":"/admin","textPrefix":true,"basicAuth":["me:x"]}`, ""},
 		{"whole segment", "R.a.rule=Host('a')\nR.b.rule=Host('a') && PathPrefix('/admin/')\nR.b.middlewares=login",
 			`{"host":"a"},{"host":"a","path":"/admin","basicAuth":["me:x"]}`, ""},
 		{"an open path below a login", "R.a.rule=Host('a')\nR.a.middlewares=login\nR.b.rule=Host('a') && PathPrefix('/hook')",
@@ -95,9 +95,11 @@ func TestRoutesOfLabels(t *testing.T) {
 			traefik.frontend.rateLimit.rateSet.x.average=20
 			traefik.backend.loadbalancer.stickiness=true
 			traefik.backend.maxconn.amount=5`,
-			`{"host":"a","path":"/c","port":1,"redirect":true,"hsts":"1m","stripPrefix":"/c","basicAuth":["me:x","you:y"],"allowIPs":["10.0.0.0/8"],"requestHeaders":{"A":"b","C":"d:e"},"rateLimit":{"perSecond":2},"sticky":"sticky"},
-			{"host":"b","path":"/c","port":1,"redirect":true,"hsts":"1m","stripPrefix":"/c","basicAuth":["me:x","you:y"],"allowIPs":["10.0.0.0/8"],"requestHeaders":{"A":"b","C":"d:e"},"rateLimit":{"perSecond":2},"sticky":"sticky"}`,
-			"maxconn.amount has no effect"},
+			`{"host":"a","path":"/c","port":1,"redirect":true,"hsts":"1m","stripPrefix":"/c","basicAuth":["me:x","you:y"],"allowIPs":["10.0.0.0/8"],"requestHeaders":{"A":"b","C":"d:e"},"rateLimit":{"perSecond":2},"maxInFlightTotal":5,"sticky":"sticky"},
+			{"host":"b","path":"/c","port":1,"redirect":true,"hsts":"1m","stripPrefix":"/c","basicAuth":["me:x","you:y"],"allowIPs":["10.0.0.0/8"],"requestHeaders":{"A":"b","C":"d:e"},"rateLimit":{"perSecond":2},"maxInFlightTotal":5,"sticky":"sticky"}`,
+			""},
+		{"requests at the same time", "R.a.middlewares=m,n\nM.m.inflightreq.amount=9\nM.n.inflightreq.amount=2\nM.n.inflightreq.sourcecriterion.ipstrategy.depth=1",
+			`{"host":"app-test","maxInFlight":2,"maxInFlightTotal":9}`, ""},
 		{"segments", "traefik.frontend.auth.basic.users=me:x\ntraefik.a.frontend.rule=Host:a\ntraefik.b.frontend.rule=Host:b\ntraefik.b.portIndex=1",
 			`{"host":"a","basicAuth":["me:x"]},{"host":"b","port":1,"basicAuth":["me:x"]}`, ""},
 		{"only a port of version 1", "traefik.portIndex=1", `{"host":"app-test","port":1}`, ""},
@@ -152,12 +154,14 @@ func TestOwnLabelsSetEveryField(t *testing.T) {
 		rateLimit=10
 		rateLimit.burst=5
 		maxInFlight=3
+		maxInFlightTotal=9
+		textPrefix=true
 		sticky=lb
 		balance=header X-Tenant`, "\t\t", ownAll))
 	want := routes(t, `{"host":"a","path":"/b","port":1,"redirect":false,"hsts":"1h","redirectTo":{"url":"https://b","permanent":true},"stripPrefix":"/b",
 		"replacePath":{"regex":"^/c","replacement":"/d"},"addPrefix":"/e","requestHeaders":{"cookie":""},"responseHeaders":{"x-a.b":"c"},"timeout":"5m","maxBody":0.5,
 		"allowIPs":["10.0.0.0/8","192.0.2.7"],"denyIPs":["10.0.0.7"],"basicAuth":["me:x"],"cors":{"origins":["https://a"],"maxAge":"1h"},"maintenance":"Back at ten, or so.",
-		"rateLimit":{"perSecond":10,"burst":5},"maxInFlight":3,"sticky":"lb","balance":"header X-Tenant"}`)
+		"rateLimit":{"perSecond":10,"burst":5},"maxInFlight":3,"maxInFlightTotal":9,"textPrefix":true,"sticky":"lb","balance":"header X-Tenant"}`)
 	if !reflect.DeepEqual(got, Result{Routes: want}) {
 		t.Errorf("%+v", got)
 	}

@@ -160,7 +160,12 @@ var middlewares = map[string]func(o settings, r *model.Route) error{
 	},
 	"inflightreq": func(o settings, r *model.Route) error {
 		n, err := number(o.take("amount"))
-		r.MaxInFlight = int(n)
+		if o.take("sourcecriterion.ipstrategy.depth")+o.take("sourcecriterion.ipstrategy") != "" {
+			r.MaxInFlight = int(n)
+		} else { // Traefik's default is to count for each host
+			o.take("sourcecriterion.requesthost")
+			r.MaxInFlightTotal = int(n)
+		}
 		return err
 	},
 }

@@ -104,9 +104,11 @@ func (rd *reader) frontend1(o settings, name string, later settings) {
 	if permanent := o.take("frontend.redirect.permanent"); o["frontend.redirect.regex"] != "" {
 		set("redirectregex.permanent", permanent)
 	}
-	if o["backend.maxconn.extractorfunc"] == "client.ip" { // limits are for each visitor here
-		o.take("backend.maxconn.extractorfunc")
+	if by := o["backend.maxconn.extractorfunc"]; o["backend.maxconn.amount"] != "" && (by == "" || by == "request.host" || by == "client.ip") {
 		set("inflightreq.amount", o.take("backend.maxconn.amount"))
+		if o.take("backend.maxconn.extractorfunc") == "client.ip" {
+			set("inflightreq.sourcecriterion.ipstrategy", "true")
+		}
 	}
 	if sets := o.names("frontend.ratelimit.rateset."); len(sets) > 0 && o["frontend.ratelimit.extractorfunc"] == "client.ip" {
 		o.take("frontend.ratelimit.extractorfunc")
