@@ -2,6 +2,7 @@ package cli
 
 import (
 	"strings"
+	"time"
 
 	"appliance/cmd/cli/ui"
 	"appliance/node/api"
@@ -43,6 +44,7 @@ capacity than there should be; an error affects apps now or soon. The exit code 
 
 func printReport(p *ui.Printer, r doctor.Report) {
 	printChecked(p, r)
+	p.Line("%s", doctor.LastBackup(r.BackedUp, time.Now()))
 	p.Line("")
 	p.Line("ports that must be reachable (for what: appliance ports show)")
 	p.Row("PORT", "PROTOCOL", "ON", "REACHABLE FROM")

@@ -7,7 +7,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
+	"time"
 
 	"appliance/cmd/cli/ui"
 	"appliance/node/api"
@@ -59,8 +61,8 @@ func (a *app) backupScheduleCmd() *cobra.Command {
 		Long: `Make backups at fixed times from now on, each night if you say nothing else. Run it on
 one master, which then has a timer of systemd: systemctl list-timers appliance-backup.
 It keeps the password and the credentials of S3 in /etc/appliance, for root only. The
-first backup is made at once. A failed one is in journalctl -u appliance-backup, and if
-the last complete one is older than nine days, appliance doctor says so.`,
+first backup is made at once. If a later one fails or is overdue, appliance doctor says
+so; their output is in journalctl -u appliance-backup.`,
 		Example: "  appliance backup schedule /mnt/backup\n  appliance backup schedule /mnt/backup --at hourly --keep 48\n  appliance backup schedule --off"}
 	cmd.Flags().StringVar(&at, "at", "03:00", "when: a time of day, hourly, weekly, or another one that systemd.time(7) knows")
 	cmd.Flags().IntVar(&keep, "keep", 30, "how many backups to keep; 0 keeps all")
@@ -74,12 +76,13 @@ the last complete one is older than nine days, appliance doctor says so.`,
 			return model.Errorf(model.CodeUnavailable, "this machine has no systemd").Because("%v", err).Try("have cron run: appliance backup create REPOSITORY --keep 30 --password-file FILE")
 		}
 		if off {
-			return a.endSchedule()
+			return a.endSchedule(cmd)
 		}
 		where, err := repository(args[0])
-		if err == nil {
-			err = checkSchedule(where, at, keep)
+		if err != nil {
+			return err
 		}
+		every, err := checkSchedule(where, at, keep)
 		if err != nil {
 			return err
 		}
@@ -97,6 +100,9 @@ the last complete one is older than nine days, appliance doctor says so.`,
 		if err := writeSchedule(req, at); err != nil {
 			return err
 		}
+		if _, err := a.expectBackups(cmd, every); err != nil {
+			return err
+		}
 		return a.show(scheduled{where, at, keep}, func(p *ui.Printer) {
 			p.Line("the next ones follow by themselves; see when: systemctl list-timers %s", backupUnit)
 		})
@@ -104,18 +110,29 @@ the last complete one is older than nine days, appliance doctor says so.`,
 	return cmd
 }
 
-// checkSchedule refuses what cannot be in a unit.
-func checkSchedule(where, at string, keep int) error {
+// checkSchedule refuses what cannot be in a unit. It returns the longest time between two backups.
+func checkSchedule(where, at string, keep int) (every time.Duration, err error) {
 	if strings.ContainsAny(where, " \t\n\"'\\%$") {
-		return model.Errorf(model.CodeInvalid, "%q cannot be the place of scheduled backups", where).Because("it has spaces or special characters").Try("use another one")
+		return 0, model.Errorf(model.CodeInvalid, "%q cannot be the place of scheduled backups", where).Because("it has spaces or special characters").Try("use another one")
 	}
 	if keep < 0 {
-		return model.Errorf(model.CodeInvalid, "%d backups cannot be kept", keep)
+		return 0, model.Errorf(model.CodeInvalid, "%d backups cannot be kept", keep)
 	}
-	if out, err := exec.Command("systemd-analyze", "calendar", "--", at).CombinedOutput(); err != nil || strings.ContainsAny(at, "\n%") {
-		return model.Errorf(model.CodeInvalid, "%q is not a time", at).Because("%s", strings.TrimSpace(string(out))).Try("such as 03:00, hourly, weekly or Mon..Fri 22:00")
+	analyze := exec.Command("systemd-analyze", "calendar", "--iterations=1000", "--", at) // a week, if one is made each quarter of an hour
+	analyze.Env = append(os.Environ(), "TZ=UTC")
+	out, err := analyze.CombinedOutput()
+	if err != nil || strings.ContainsAny(at, "\n%") {
+		return 0, model.Errorf(model.CodeInvalid, "%q is not a time", at).Because("%.200s", strings.TrimSpace(string(out))).Try("such as 03:00, hourly, weekly or Mon..Fri 22:00")
 	}
-	return nil
+	var last time.Time
+	for _, m := range regexp.MustCompile(`: \w{3} ([\d-]{10} [\d:]{8}) UTC`).FindAllSubmatch(out, -1) {
+		next, _ := time.Parse(time.DateTime, string(m[1])) // systemd has written it
+		if !last.IsZero() {
+			every = max(every, next.Sub(last))
+		}
+		last = next
+	}
+	return every, nil
 }
 
 func writeSchedule(req api.BackupRequest, at string) error {
@@ -151,17 +168,48 @@ func backupServiceUnit(self, where string, keep int) string {
 
 func unitPath(kind string) string { return "/etc/systemd/system/" + backupUnit + kind }
 
-func (a *app) endSchedule() error {
-	if _, err := os.Stat(unitPath(".timer")); errors.Is(err, fs.ErrNotExist) {
+// expectBackups tells the doctor the longest time between two backups, and returns what it has expected before.
+func (a *app) expectBackups(cmd *cobra.Command, every time.Duration) (time.Duration, error) {
+	var was api.BackupSchedule
+	c, err := a.client()
+	if err == nil {
+		err = c.Post(cmd.Context(), "/backups/schedule", api.BackupSchedule{Every: model.Duration(every)}, &was)
+	}
+	if err != nil {
+		return 0, model.Errorf(model.CodeUnavailable, "the cluster does not know of the change of the schedule").Because("%v", err).Try("repeat the command")
+	}
+	return was.Every.D(), nil
+}
+
+// endSchedule also works on a machine without the timer: the master that had it may be gone.
+func (a *app) endSchedule(cmd *cobra.Command) error {
+	_, err := os.Stat(unitPath(".timer"))
+	here := !errors.Is(err, fs.ErrNotExist)
+	done := "the doctor expects no more scheduled backups; if another master has the timer, run this there, too"
+	if here {
+		if err := removeTimer(); err != nil {
+			return err
+		}
+		done = "no more backups are made; those that exist stay"
+	}
+	was, err := a.expectBackups(cmd, 0)
+	if err != nil {
+		return err
+	}
+	if !here && was == 0 {
 		return model.Errorf(model.CodeNotFound, "this machine makes no backups at fixed times").Try("run it on the master that does")
 	}
+	return a.show(struct{}{}, func(p *ui.Printer) { p.Line("%s", done) })
+}
+
+func removeTimer() error {
 	if err := systemctl([]string{"disable", "--now", backupUnit + ".timer"}); err != nil {
 		return err
 	}
 	if err := errors.Join(os.Remove(unitPath(".timer")), os.Remove(unitPath(".service")), os.Remove(backupSecret), os.RemoveAll(backupEnv)); err != nil {
 		return err
 	}
-	return errors.Join(systemctl([]string{"daemon-reload"}), a.show(struct{}{}, func(p *ui.Printer) { p.Line("no more backups are made; those that exist stay") }))
+	return systemctl([]string{"daemon-reload"})
 }
 
 func systemctl(calls ...[]string) error {

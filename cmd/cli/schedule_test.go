@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"appliance/node/backup/restic"
 	"appliance/raft/model"
@@ -38,7 +39,7 @@ func TestBackupUnits(t *testing.T) {
 		{"/mnt/%h", "03:00", 1, false},
 		{"/mnt/backup", "03:00", -1, false},
 	} {
-		err := checkSchedule(c.dir, c.at, c.keep)
+		_, err := checkSchedule(c.dir, c.at, c.keep)
 		if (err == nil) != c.ok || err != nil && model.CodeOf(err) != model.CodeInvalid {
 			t.Errorf("%+v: %v", c, err)
 		}
@@ -51,6 +52,15 @@ func TestBackupUnits(t *testing.T) {
 		}
 		if out, err := exec.Command("systemd-analyze", "verify", service, timer).CombinedOutput(); err != nil || len(out) > 0 {
 			t.Errorf("%+v: %v\n%s", c, err, out)
+		}
+	}
+}
+
+func TestLongestTimeBetweenBackups(t *testing.T) {
+	needs.Tool(t, "systemd-analyze", "systemd")
+	for at, hours := range map[string]time.Duration{"03:00": 24, "hourly": 1, "weekly": 7 * 24, "monthly": 31 * 24, "Mon..Fri 22:00": 72, "Mon..Fri *:0/30": 48} {
+		if every, err := checkSchedule("/mnt/backup", at, 1); err != nil || every.Truncate(time.Hour) != hours*time.Hour {
+			t.Errorf("%s: %s, %v", at, every, err)
 		}
 	}
 }

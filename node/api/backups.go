@@ -8,8 +8,10 @@ import (
 	"sync"
 
 	"appliance/node/backup"
+	"appliance/raft/command"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
+	"appliance/raft/state"
 )
 
 // Backups makes and restores backups. Only masters can.
@@ -26,6 +28,26 @@ type BackupRequest struct {
 	Keep int    `json:"keep,omitempty"` // how many backups to keep; 0: all
 }
 
+// BackupSchedule is the body of POST /backups/schedule, which tells the doctor what to expect. The answer is the
+// previous one.
+type BackupSchedule struct {
+	Every model.Duration `json:"every"` // the longest time between two backups; 0: there is no schedule
+}
+
+func (s *Server) expectBackups(ctx context.Context, in *BackupSchedule) (any, error) {
+	if in.Every < 0 {
+		return nil, model.Errorf(model.CodeInvalid, "%s is no time between backups", in.Every)
+	}
+	var was BackupSchedule
+	for c := range state.Clusters.All(s.Store.Snapshot()) {
+		if was.Every = c.BackupEvery; c.Protocol() < command.LevelBackupSchedule {
+			return was, nil // during an upgrade; the doctor expects one a week
+		}
+	}
+	_, err := command.Do(ctx, s.Proposer, &command.ExpectBackups{Every: in.Every})
+	return was, err
+}
+
 // Step is a line of the answer to a request that takes long. The last one has an error or a result.
 type Step struct {
 	Doing  string          `json:"doing,omitempty"`
@@ -34,6 +56,7 @@ type Step struct {
 }
 
 func (s *Server) backupRoutes() {
+	operate(s, "/backups/schedule", s.expectBackups)
 	steps(s, "/backups", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
 		if req.Keep < 0 {
 			return nil, model.Errorf(model.CodeInvalid, "%d backups cannot be kept", req.Keep).Try("give a number from 1 on, or 0 to keep all")

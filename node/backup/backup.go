@@ -136,12 +136,31 @@ func describe(s restic.Snapshot) Backup {
 // volume from the moment when it was copied.
 //
 // If keep is not 0, it then deletes old backups of this cluster until that many are left.
-func (s *Service) Create(ctx context.Context, p Place, keep int, report func(string)) (b Backup, err error) {
-	repo, err := p.openOrCreate(ctx, report)
+func (s *Service) Create(ctx context.Context, p Place, keep int, report func(string)) (Backup, error) {
+	storage, err := p.storage()
+	if err != nil {
+		return Backup{}, err // not for the state: it may be an address with a password
+	}
+	defer storage.Close()
+	b, err := s.create(ctx, p, storage, keep, report)
+	switch err = p.explain(err); {
+	case ctx.Err() != nil: // the user has interrupted it
+	case err != nil:
+		s.failed(ctx, p, err.Error())
+	case len(b.Missing) > 0:
+		s.failed(ctx, p, "it lacks "+strings.Join(b.Missing, ", "))
+	}
+	return b, err
+}
+
+func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, keep int, report func(string)) (b Backup, err error) {
+	repo, err := restic.Open(ctx, storage, p.Password)
+	if errors.Is(err, restic.ErrMissing) {
+		repo, err = p.create(ctx, storage, report)
+	}
 	if err != nil {
 		return b, err
 	}
-	defer repo.Close()
 	err = repo.Locked(ctx, false, func(ctx context.Context) error {
 		made, err := s.write(ctx, repo, report)
 		if b = describe(made); err != nil {
@@ -152,19 +171,39 @@ func (s *Service) Create(ctx context.Context, p Place, keep int, report func(str
 		return err
 	})
 	if err != nil {
-		return b, p.explain(err)
+		return b, err
 	}
-	c := &command.RecordBackup{At: b.Time, Where: p.Repository}
-	if len(b.Missing) == 0 && command.Level(c) <= command.ClusterLevel(s.Store.Snapshot()) {
-		if _, err := command.Do(ctx, s.Proposer, c); err != nil {
-			s.Log.Warn("the cluster does not know of a backup", "err", err)
+	if len(b.Missing) == 0 {
+		s.record(ctx, &command.RecordBackup{At: b.Time, Where: p.Repository})
+	}
+	if keep == 0 {
+		return b, nil
+	}
+	report("deleting old backups")
+	return b, s.prune(ctx, repo, keep)
+}
+
+// failed records a failure for the doctor. Before the first backup the user is present, and may only have mistyped.
+func (s *Service) failed(ctx context.Context, p Place, why string) {
+	for c := range state.Clusters.All(s.Store.Snapshot()) {
+		if !c.BackedUp.IsZero() {
+			s.record(ctx, &command.RecordBackup{At: time.Now().UTC(), Where: p.Repository, Failed: fmt.Sprintf("%.500s", why)})
 		}
 	}
-	if keep > 0 {
-		report("deleting old backups")
-		err = s.prune(ctx, repo, keep)
+}
+
+// recordTime limits record.
+const recordTime = 10 * time.Second
+
+func (s *Service) record(ctx context.Context, c *command.RecordBackup) {
+	if command.Level(c) > command.ClusterLevel(s.Store.Snapshot()) {
+		return
 	}
-	return b, p.explain(err)
+	ctx, cancel := context.WithTimeout(ctx, recordTime)
+	defer cancel()
+	if _, err := command.Do(ctx, s.Proposer, c); err != nil {
+		s.Log.Warn("the cluster does not know of a backup", "err", err)
+	}
 }
 
 // prune deletes the oldest backups of this cluster until keep are left. It always leaves the newest complete one.

@@ -484,3 +484,24 @@ func TestRestoreFromAReadOnlyDisk(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestFailuresAreRecorded(t *testing.T) {
+	at, gone := Place{Repository: t.TempDir(), Password: "correct horse"}, Place{Repository: "/not/mounted", Password: "correct horse"}
+	m := newMaster(t, "m")
+	try := func(at Place, want string) {
+		t.Helper()
+		before := slices.Collect(state.Clusters.All(m.Cluster.Store.Snapshot()))[0]
+		b, err := m.Create(t.Context(), at, 0, quiet)
+		c := slices.Collect(state.Clusters.All(m.Cluster.Store.Snapshot()))[0]
+		if complete := err == nil && len(b.Missing) == 0; complete != c.BackedUp.After(before.BackedUp) || !strings.HasPrefix(c.BackupFailed, want) || want == "" && c.BackupFailed != "" {
+			t.Errorf("after %+v, %v: backed up at %s, failed: %q, want %q", b, err, c.BackedUp, c.BackupFailed, want)
+		}
+	}
+	try(gone, "") // the first attempt
+	try(at, "")
+	try(Place{Repository: "s3:https://me:secret@host/bucket"}, "")
+	try(gone, "/not/mounted does not exist")
+	try(at, "")
+	m.Must(&command.PutVolume{Volume: model.Volume{Name: "away", Primary: "gone"}})
+	try(at, "it lacks volumes/away")
+}

@@ -51,16 +51,11 @@ func (p Place) storage() (restic.Storage, error) {
 
 // open opens the repository.
 func (p Place) open(ctx context.Context) (*restic.Repository, error) {
-	return p.opened(func(storage restic.Storage) (*restic.Repository, error) { return restic.Open(ctx, storage, p.Password) })
-}
-
-// opened returns what open makes of the storage, which is closed if that fails.
-func (p Place) opened(open func(restic.Storage) (*restic.Repository, error)) (*restic.Repository, error) {
 	storage, err := p.storage()
 	if err != nil {
 		return nil, err
 	}
-	repo, err := open(storage)
+	repo, err := restic.Open(ctx, storage, p.Password)
 	if err != nil {
 		_ = storage.Close()
 		return nil, p.explain(err)
@@ -68,17 +63,7 @@ func (p Place) opened(open func(restic.Storage) (*restic.Repository, error)) (*r
 	return repo, nil
 }
 
-// openOrCreate is open, but makes a repository in an empty directory.
-func (p Place) openOrCreate(ctx context.Context, report func(string)) (*restic.Repository, error) {
-	return p.opened(func(storage restic.Storage) (*restic.Repository, error) {
-		repo, err := restic.Open(ctx, storage, p.Password)
-		if errors.Is(err, restic.ErrMissing) {
-			repo, err = p.create(ctx, storage, report)
-		}
-		return repo, err
-	})
-}
-
+// create makes a repository in an empty directory.
 func (p Place) create(ctx context.Context, storage restic.Storage, report func(string)) (*restic.Repository, error) {
 	if len(p.Password) < minPassword {
 		return nil, model.Errorf(model.CodeInvalid, "the password is too short").Because("whoever has the backups can try many").Try("use at least %d characters", minPassword)

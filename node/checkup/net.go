@@ -113,7 +113,8 @@ func present(snap *state.Snapshot, id string) *model.Node {
 
 func (c *Service) volumes(snap *state.Snapshot) (out []doctor.Volume, b doctor.Backup) {
 	_, possible := c.Members.CountMasters()
-	b.At = c.Members.Cluster().BackedUp
+	cluster := c.Members.Cluster()
+	b = doctor.Backup{At: cluster.BackedUp, Every: cluster.BackupEvery.D(), Failed: cluster.BackupFailed}
 	for row := range state.Volumes.All(snap) {
 		if row.Local { // neither copies nor backups are expected
 			continue

@@ -25,8 +25,10 @@ const (
 	snapshotTimes = 2
 	// awayHold is longer than the change of a volume's master, copyHold than the copying of a small one.
 	awayHold, copyHold = 10 * time.Second, time.Minute
-	// backupWarn leaves a weekly backup two days.
-	backupWarn = 9 * 24 * time.Hour
+	// A scheduled backup may be late by half its interval, within these limits: it counts when it has ended.
+	minBackupLate, maxBackupLate = time.Hour, 48 * time.Hour
+	// backupWarn is for clusters with volumes and no schedule.
+	backupWarn = 7*24*time.Hour + maxBackupLate
 	// versionHold allows a slow rolling upgrade.
 	versionHold = 30 * time.Minute
 	// linkHold allows restarts and short losses.
@@ -210,16 +212,33 @@ func some(names []string) string {
 }
 
 func checkBackup(s *Sample, _ Previous) []Finding {
-	b := s.Backup
-	if b.Since.IsZero() || s.Now.Sub(b.Since) < backupWarn || s.Now.Sub(b.At) < backupWarn {
+	b, age := s.Backup, s.Now.Sub(s.Backup.At)
+	f := Finding{Code: OldBackup, Severity: Warning, What: LastBackup(b.At, s.Now)}
+	switch {
+	case b.Failed != "":
+		f.What, f.Why = "a backup has failed; "+f.What, b.Failed
+		f.Fix = "remove the cause, then make another: appliance backup create REPOSITORY"
+	case b.Every > 0:
+		if age < b.Every+min(max(b.Every/2, minBackupLate), maxBackupLate) {
+			return nil
+		}
+		f.Why = "by the schedule, at most " + Ago(b.Every) + " are between two"
+		f.Fix = "see why on the master that makes them: journalctl -u appliance-backup; if that one is gone: appliance backup schedule REPOSITORY"
+	case b.Since.IsZero() || s.Now.Sub(b.Since) < backupWarn || age < backupWarn:
 		return nil
+	default:
+		f.Why = "copies on several masters do not help against deleted data, or the loss of all machines"
+		f.Fix = "make one: appliance backup create DIRECTORY; or one each night: appliance backup schedule DIRECTORY"
 	}
-	what := "no backup was ever made"
-	if !b.At.IsZero() {
-		what = "the last complete backup is from " + b.At.Format(time.DateOnly) + ", " + Ago(s.Now.Sub(b.At)) + " ago"
+	return []Finding{f}
+}
+
+// LastBackup describes the time of the last backup that was complete and could be read.
+func LastBackup(at, now time.Time) string {
+	if at.IsZero() {
+		return "no backup was ever made"
 	}
-	return []Finding{{Code: OldBackup, Severity: Warning, What: what, Why: "copies on several masters do not help against deleted data, or the loss of all machines",
-		Fix: "make one: appliance backup create DIRECTORY; or one each night: appliance backup schedule DIRECTORY"}}
+	return "the last complete backup is from " + at.Local().Format("2006-01-02 15:04 MST") + ", " + Ago(max(0, now.Sub(at))) + " ago"
 }
 
 func checkVersions(s *Sample, _ Previous) []Finding {

@@ -99,10 +99,21 @@ func TestExamine(t *testing.T) {
 		{"a volume of the only master", func(s *Sample) {
 			s.Volumes = []Volume{{Name: "notes", Complete: []string{"mm1"}, Alive: 1, Possible: 1}}
 		}, ""},
-		{"no backup for weeks", func(s *Sample) { s.Backup = Backup{t0.Add(-20 * 24 * time.Hour), t0.Add(-90 * 24 * time.Hour)} }, "D054 warning"},
+		{"no backup for weeks", func(s *Sample) {
+			s.Backup = Backup{At: t0.Add(-20 * 24 * time.Hour), Since: t0.Add(-90 * 24 * time.Hour)}
+		}, "D054 warning"},
 		{"never a backup", func(s *Sample) { s.Backup.Since = t0.Add(-10 * 24 * time.Hour) }, "D054 warning"},
+		{"a failed backup", func(s *Sample) { s.Backup = Backup{At: t0.Add(-time.Minute), Failed: "the disk is full"} }, "D054 warning"},
+		{"an hourly backup in progress", func(s *Sample) { s.Backup = Backup{At: t0.Add(-100 * time.Minute), Every: time.Hour} }, ""},
+		{"an hourly backup is left out", func(s *Sample) { s.Backup = Backup{At: t0.Add(-3 * time.Hour), Every: time.Hour} }, "D054 warning"},
+		{"a nightly backup is left out", func(s *Sample) { s.Backup = Backup{At: t0.Add(-37 * time.Hour), Every: 24 * time.Hour} }, "D054 warning"},
+		{"a monthly backup", func(s *Sample) {
+			s.Backup = Backup{At: t0.Add(-20 * 24 * time.Hour), Since: t0.Add(-90 * 24 * time.Hour), Every: 31 * 24 * time.Hour}
+		}, ""},
 		{"never a backup, and no data", func(s *Sample) { s.Backup = Backup{} }, ""},
-		{"a backup of last week", func(s *Sample) { s.Backup = Backup{t0.Add(-8 * 24 * time.Hour), t0.Add(-90 * 24 * time.Hour)} }, ""},
+		{"a backup of last week", func(s *Sample) {
+			s.Backup = Backup{At: t0.Add(-8 * 24 * time.Hour), Since: t0.Add(-90 * 24 * time.Hour)}
+		}, ""},
 		{"two versions", func(s *Sample) { s.Nodes[1].Version = "v2" }, "D060 warning"},
 		{"a part", func(s *Sample) { s.Parts = []Part{{"DNS", "port in use", "free it"}} }, "D061 warning"},
 		{"a link", func(s *Sample) { s.Links = []Link{{From: "mm1", To: "ms1", What: "cut"}} }, "D070 warning"},

@@ -35,8 +35,10 @@ type Sample struct {
 
 // Backup is the last complete backup of the cluster.
 type Backup struct {
-	At    time.Time // zero: there is none
-	Since time.Time // when the oldest volume was made; zero: there is no volume
+	At     time.Time     // zero: there is none
+	Since  time.Time     // when the oldest volume was made; zero: there is no volume
+	Every  time.Duration // the longest time between scheduled ones; 0: there is no schedule
+	Failed string        // why the last attempt has failed
 }
 
 // Volume is a shared volume of the cluster.

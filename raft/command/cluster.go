@@ -115,21 +115,44 @@ func (c *SetVIP) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	return nil, nil
 }
 
-// RecordBackup stores that a complete backup was made.
+// RecordBackup stores that a complete backup was made, or that an attempt has failed.
 type RecordBackup struct {
-	At    time.Time `json:"at"`
-	Where string    `json:"where"` // the repository
+	At     time.Time `json:"at"`
+	Where  string    `json:"where"`                      // the repository
+	Failed string    `json:"failed,omitempty" level:"5"` // why
 }
 
 func (c *RecordBackup) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	for _, old := range collect(state.Clusters.All(&tx.Snapshot)) {
 		next := *old
-		next.BackedUp = c.At
+		what := "was copied to " + c.Where
+		if next.BackupFailed = c.Failed; c.Failed == "" {
+			next.BackedUp = c.At
+		} else {
+			what = "has a failed backup in " + c.Where + ": " + c.Failed
+		}
 		state.Clusters.Put(tx, index, &next)
-		record(tx, index, c.At, "cluster", next.Name, "was copied to "+c.Where, nil)
+		record(tx, index, c.At, "cluster", next.Name, what, nil)
 	}
 	return nil, nil
 }
+
+// ExpectBackups stores how often a master makes backups, for the doctor. A failure before it is forgotten.
+type ExpectBackups struct {
+	Every model.Duration `json:"every"` // see model.Cluster
+}
+
+func (c *ExpectBackups) apply(tx *state.Tx, index uint64) (any, *model.Error) {
+	for _, old := range collect(state.Clusters.All(&tx.Snapshot)) {
+		next := *old
+		next.BackupEvery, next.BackupFailed = c.Every, ""
+		state.Clusters.Put(tx, index, &next)
+	}
+	return nil, nil
+}
+
+// LevelBackupSchedule is the protocol level from which on the cluster knows the schedule and failures of backups.
+const LevelBackupSchedule = 5
 
 // SetVIPHolder stores which node holds the VIP.
 type SetVIPHolder struct {

@@ -16,7 +16,7 @@ var all = append([]Command{
 	(*KVTxn)(nil), (*PutSession)(nil), (*DestroySession)(nil), (*RenewSession)(nil),
 	(*RegisterService)(nil), (*DeregisterService)(nil), (*UpdateCheck)(nil), (*DeregisterCheck)(nil),
 	(*RaiseLevel)(nil), (*Checkpoint)(nil), (*SetAutopilot)(nil), (*RaiseGeneration)(nil),
-	(*OpenHostPorts)(nil), (*TrustProxies)(nil), (*SetVIP)(nil), (*RecordBackup)(nil),
+	(*OpenHostPorts)(nil), (*TrustProxies)(nil), (*SetVIP)(nil), (*RecordBackup)(nil), (*ExpectBackups)(nil),
 	(*LoseTasks)(nil), (*SayGoodbye)(nil),
 	(*VolumeFreed)(nil),
 	(*PutCertificate)(nil), (*SetCertOrder)(nil), (*DeleteCertificate)(nil), (*PutIssuer)(nil), (*DeleteIssuer)(nil),
@@ -95,6 +95,7 @@ func (*OpenHostPorts) kind() kind { return 129 }
 func (*TrustProxies) kind() kind  { return 139 }
 func (*SetVIP) kind() kind        { return 130 }
 func (*RecordBackup) kind() kind  { return 141 }
+func (*ExpectBackups) kind() kind { return 187 }
 func (*SetNode) kind() kind       { return 131 }
 func (*PauseRoutes) kind() kind   { return 140 }
 func (*LoseTasks) kind() kind     { return 113 }

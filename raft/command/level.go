@@ -15,6 +15,8 @@ func (k kind) level() int {
 	switch {
 	case k == 9000: // for tests, see speaks_next.go
 		return 6
+	case k >= 180 && k <= 199:
+		return 5
 	case k == 131, k >= 140 && k <= 179:
 		return 4
 	case k >= 100 && k <= 139:

@@ -158,7 +158,8 @@ func LoadArchive(s *state.Snapshot, file io.ReaderAt, size int64, foreign bool) 
 }
 
 // restoreCluster restores the cluster's settings, but not its leader, voters, CA,
-// keys and generation, nor the result of the last comparison of states.
+// keys and generation, nor the result of the last comparison of states, nor what it
+// knows of backups.
 func restoreCluster(tx *state.Tx, index uint64, from *state.Snapshot) {
 	for _, now := range collect(state.Clusters.All(&tx.Snapshot)) {
 		then := state.Clusters.Get(from, now.ID)
@@ -169,6 +170,9 @@ func restoreCluster(tx *state.Tx, index uint64, from *state.Snapshot) {
 		next.CACert, next.Trust, next.Leader, next.VIPHolder, next.Level = now.CACert, now.Trust, now.Leader, now.VIPHolder, now.Level
 		next.Voters, next.Diverged = now.Voters, now.Diverged
 		next.Generation, next.GenerationProof = now.Generation, now.GenerationProof
+		if now.Protocol() >= LevelBackupSchedule {
+			next.BackedUp, next.BackupFailed, next.BackupEvery = now.BackedUp, now.BackupFailed, now.BackupEvery
+		}
 		state.Clusters.Put(tx, index, &next)
 	}
 }

@@ -46,6 +46,8 @@ func laterSubject(c Command) string {
 		return "none"
 	case *RecordBackup:
 		return c.Where
+	case *ExpectBackups:
+		return "every " + c.Every.String()
 	case *ResizeVolume:
 		return c.Name
 	case *SetAutopilot:
