@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -146,7 +147,7 @@ func (v *Service) replace(ctx context.Context, vol *model.Volume, why string) er
 		}
 		asked++
 		go func() {
-			got, err := v.position(ctx, snap, id, vol.Identity())
+			got, err := v.position(ctx, snap, id, vol)
 			found <- func() {
 				if err != nil {
 					v.Log.Warn("a master with a copy of a volume does not answer", "volume", vol.Name, "node", id, "err", err)
@@ -179,9 +180,9 @@ func (v *Service) move(ctx context.Context, c *command.MoveVolume) error {
 }
 
 // position returns the end of the log of a master's copy, which does not change for a while then.
-func (v *Service) position(ctx context.Context, snap *state.Snapshot, node, identity string) (at store.Position, err error) {
+func (v *Service) position(ctx context.Context, snap *state.Snapshot, node string, vol *model.Volume) (at store.Position, err error) {
 	if node == v.Node.ID {
-		return v.server.Position(identity)
+		return v.server.Position(vol.Identity())
 	}
 	n := state.Nodes.Get(snap, node)
 	if n == nil {
@@ -189,7 +190,8 @@ func (v *Service) position(ctx context.Context, snap *state.Snapshot, node, iden
 	}
 	ctx, cancel := context.WithTimeout(ctx, positionTime)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+wire.WithPort(n.Addr)+PathPosition+"?"+url.Values{"id": {identity}}.Encode(), nil)
+	query := url.Values{"id": {vol.Identity()}, "term": {strconv.FormatUint(vol.Term, 10)}}
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+wire.WithPort(n.Addr)+PathPosition+"?"+query.Encode(), nil)
 	if err != nil {
 		return at, err
 	}
@@ -204,9 +206,16 @@ func (v *Service) position(ctx context.Context, snap *state.Snapshot, node, iden
 	return at, json.NewDecoder(http.MaxBytesReader(nil, resp.Body, 1<<10)).Decode(&at)
 }
 
-// ServePosition answers position.
+// ServePosition answers position. It does not stop its copy for a master with an outdated state: one whose disk is
+// full cannot store that it was replaced, and would interrupt the next primary's copies again and again.
 func (v *Service) ServePosition(w http.ResponseWriter, r *http.Request) {
-	at, err := v.server.Position(r.URL.Query().Get("id"))
+	id := r.URL.Query().Get("id")
+	term, err := strconv.ParseUint(r.URL.Query().Get("term"), 10, 64) // older releases send none
+	if vol := identified(v.Store.Snapshot(), id); err == nil && vol != nil && vol.Term > term {
+		http.Error(w, "another master serves the volume already", http.StatusConflict)
+		return
+	}
+	at, err := v.server.Position(id)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusNotFound)
 		return

@@ -157,3 +157,30 @@ func TestMasterWithABadDiskHandsItsVolumesOver(t *testing.T) {
 		})
 	}
 }
+
+// A master whose disk is full cannot store that it was replaced.
+func TestOutdatedMasterStopsNoCopy(t *testing.T) {
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2", "mm3")
+	members := []string{"id-mm1", "id-mm2", "id-mm3"}
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: members[:1], Members: members}})
+	complete := func() *model.Volume {
+		t.Helper()
+		for end := time.Now().Add(30 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+			if vol := state.Volumes.Get(c.Store.Snapshot(), "data"); len(vol.InSync) == len(members) {
+				return vol
+			}
+		}
+		t.Fatal("the copies are never complete")
+		return nil
+	}
+	old := complete()
+	c.Must(&command.MoveVolume{Name: "data", Epoch: old.Epoch, Primary: "id-mm2", InSync: members[1:2], Members: members})
+	now := complete()
+	if _, err := all["mm1"].position(t.Context(), c.Store.Snapshot(), "id-mm3", old); err == nil {
+		t.Error("a copy has stopped for a previous primary")
+	}
+	if _, err := all["mm1"].position(t.Context(), c.Store.Snapshot(), "id-mm3", now); err != nil {
+		t.Error(err)
+	}
+}
