@@ -104,7 +104,7 @@ func (s *Demo) Steps() []Step {
 		{"vip", "The machine that holds the virtual IP address fails", s.loseVIP},
 		{"leader", "The leader is killed", s.loseLeader},
 		{"agent", "A machine with instances loses power", s.loseAgent},
-		{"volume", "The master that serves the app's data is lost with its disk", s.loseVolume},
+		{"volume", "The master that serves the app's data is lost for good, with its disk", s.loseVolume},
 	}
 }
 

@@ -4,13 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
 	"appliance/node/api"
+	"appliance/node/doctor"
 	"appliance/vagrant"
 )
 
@@ -271,10 +270,15 @@ func (s *Demo) replaced(ctx context.Context, since time.Time, victim string, cou
 	return time.Since(since), err
 }
 
-// loseVolume takes away the machine that serves the app's volume, and its copy of the data.
+// loseVolume takes away the machine that serves the app's volume for good, with its disk. At the
+// end a new one takes its place.
 func (s *Demo) loseVolume(ctx context.Context) error {
 	volume := appName + "-" + envTest
 	v, err := s.copied(ctx, volume)
+	if err != nil {
+		return err
+	}
+	before, err := s.containers(ctx)
 	if err != nil {
 		return err
 	}
@@ -302,21 +306,92 @@ func (s *Demo) loseVolume(ctx context.Context) error {
 	if err := s.measured(victim+" lost: longest time in which the user's notes did not appear", gap, volumeLimit, ""); err != nil {
 		return err
 	}
-	if _, err := s.user.write(ctx, "A second note", "written without "+victim); err != nil {
+	const second = "A second note"
+	if _, err := s.user.write(ctx, second, "written without "+victim); err != nil {
 		return err
 	}
-	s.out.line("   its disk is lost, too: it returns without any volume")
-	if err := os.RemoveAll(filepath.Join(s.o.Dir, victim, "data", "volumes")); err != nil {
+	if err := s.doctorMisses(ctx, victim); err != nil {
 		return err
 	}
-	if err := s.bringBack(ctx, victim, false); err != nil {
+	if err := s.unchanged(ctx, before, s.note, second); err != nil {
 		return err
 	}
-	began = time.Now()
-	if v, err = s.copied(ctx, volume); err != nil {
+	return s.replaceMaster(ctx, victim, volume)
+}
+
+// containers returns the containers of the app in both environments, with their tasks and start times.
+func (s *Demo) containers(ctx context.Context) (list []string, err error) {
+	for _, env := range []string{envTest, envProd} {
+		tasks, err := s.tasks(ctx, s.master(), env)
+		if err != nil {
+			return nil, err
+		}
+		for _, t := range tasks {
+			list = append(list, fmt.Sprint(t.ID, " ", t.Status.Container, " ", t.Status.StartedAt.UTC()))
+		}
+	}
+	slices.Sort(list)
+	return list, nil
+}
+
+// unchanged checks that the app runs in the same containers as before, and shows the user's notes.
+func (s *Demo) unchanged(ctx context.Context, before []string, notes ...string) error {
+	after, err := s.containers(ctx)
+	if err != nil {
 		return err
 	}
-	s.out.ok("%s has a new copy after %s; %s serves the volume", victim, short(time.Since(began)), v.PrimaryName)
+	if !slices.Equal(before, after) {
+		return fmt.Errorf("the app was restarted: its containers were %q, and are %q", before, after)
+	}
+	p, err := s.user.get(ctx, "/")
+	if err != nil {
+		return err
+	}
+	for _, note := range notes {
+		if err := s.user.checkPage(p, note); err != nil {
+			return err
+		}
+	}
+	s.out.ok("the notes from before and after the loss are there, and none of the %d containers was restarted", len(after))
+	return nil
+}
+
+// doctorMisses waits until the doctor reports that a master is missing, and shows its report.
+func (s *Demo) doctorMisses(ctx context.Context, master string) error {
+	s.out.line("   the doctor reports a master that has been away for some seconds")
+	var found doctor.Finding
+	err := awaitEvery(ctx, stepTime, time.Second/2, func(ctx context.Context) error {
+		report, err := get[doctor.Report](ctx, s.api(s.master()), "/doctor")
+		for _, found = range report.Findings {
+			if found.Code == doctor.Tolerance && strings.Contains(found.Why, master) {
+				return nil
+			}
+		}
+		return errors.Join(err, fmt.Errorf("the doctor does not miss %s: %+v", master, report.Findings))
+	})
+	if err != nil {
+		return err
+	}
+	// Its exit code is 1 once the machine counts as down.
+	if out, err := s.run(ctx, "doctor"); !strings.Contains(out, found.What) {
+		return errors.Join(err, fmt.Errorf("'appliance doctor' does not say %q", found.What))
+	}
+	s.out.ok("the doctor has noticed: %s", found.What)
+	return nil
+}
+
+// replaceMaster joins a machine with an empty disk under the name of a lost master.
+func (s *Demo) replaceMaster(ctx context.Context, lost, volume string) error {
+	s.out.line("   as the doctor advises, a new machine with an empty disk joins under the name %s", lost)
+	began := time.Now()
+	if err := s.lab.Wipe(ctx, lost); err != nil {
+		return err
+	}
+	v, err := s.copied(ctx, volume)
+	if err != nil {
+		return err
+	}
+	s.out.ok("the new %s has a copy after %s; %s serves the volume", lost, short(time.Since(began)), v.PrimaryName)
 	return s.settled(ctx)
 }
 
