@@ -17,7 +17,7 @@ BENCH_DEPS := $(if $(shell command -v npm),,npm) php-cli
 TEST_TOOLS := github.com/versity/versitygw/cmd/versitygw@v1.8.0
 TOOLS      := $(CURDIR)/bin/tools
 
-.PHONY: help deps test-deps build build-skewed quick test e2e labs vet fmt lint fuzz sim simulated chaos chaos-long vm-binaries vm-test bench bench-kernel bench-start bench-proxy bench-vip bench-volumes demo demo-down clean
+.PHONY: help deps test-deps build build-skewed quick test e2e labs vet fmt lint fuzz sim simulated chaos chaos-volumes chaos-long vm-binaries vm-test bench bench-kernel bench-start bench-proxy bench-vip bench-volumes demo demo-down clean
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -107,6 +107,10 @@ simulated: ## measure in the simulator how soon failures are noticed, and that o
 
 chaos: build ## break a lab on purpose in every way of the short set and check what must hold (root, at most 10 minutes)
 	$(ROOT) timeout --foreground --signal=INT --kill-after=60 600 bin/appliance chaos run short --seed $(SEED)
+
+# One round of the scenario has four losses, and counts as 16 s.
+chaos-volumes: build ## lose the master of volumes 100 times under load, and print lost writes and stalls (root; about 12 minutes)
+	$(ROOT) bin/appliance chaos run volume-lost --for 400s --seed $(SEED)
 
 chaos-long: build-skewed ## an hour of all scenarios in random orders from SEED, with a look at growth (root; LONG=1h)
 	$(ROOT) bin/appliance-skewed chaos run all --for $(LONG) --seed $(SEED)

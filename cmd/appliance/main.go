@@ -12,6 +12,7 @@ import (
 	"appliance/node/agent"
 	"appliance/node/priority"
 	"appliance/sched/runtime/containerd"
+	"appliance/vagrant/chaos/writer"
 	"appliance/vagrant/lab"
 )
 
@@ -27,7 +28,7 @@ func main() {
 		_ = priority.CalmMonitor() // more CPU is used if this fails
 	}
 	// Each applet checks its own variable, and reports whether it has run.
-	for _, applet := range []func() bool{lab.Applet, agent.Applet, containerd.Applet, mount.Applet} {
+	for _, applet := range []func() bool{lab.Applet, agent.Applet, containerd.Applet, mount.Applet, writer.Applet} {
 		if applet() {
 			return
 		}

@@ -25,8 +25,10 @@ type node struct {
 	http *http.Client
 }
 
-func newNode(l *lab.Lab, machine string) *node {
-	sock := l.APISocket(machine)
+func newNode(l *lab.Lab, machine string) *node { return newNodeAt(machine, l.APISocket(machine)) }
+
+// newNodeAt returns a client of any server on a unix socket of the machine.
+func newNodeAt(machine, sock string) *node {
 	return &node{machine, &http.Client{Transport: &http.Transport{
 		MaxIdleConnsPerHost: 8,
 		IdleConnTimeout:     30 * time.Second,

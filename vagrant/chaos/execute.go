@@ -36,9 +36,11 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 	if sc.starves() {
 		defer r.watchOverload(ctx)()
 	}
+	verifyVolumes := r.watchVolumes(ctx, sc)
 	p := ScenarioReport{Scenario: sc.Name}
 	before := r.hits()
 	began := time.Now()
+	ends := began.Add(length)
 	events := sc.events(length)
 	var group sync.WaitGroup
 	defer group.Wait()
@@ -57,6 +59,9 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		switch {
 		case err == nil:
 			p.Faults++
+			if a.Until.After(ends) { // the step was late
+				ends = a.Until
+			}
 			r.logf("   %s", a.Title)
 			if e.step.Yields {
 				old = a.Machines[0]
@@ -73,7 +78,7 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 			p.Effect++
 		}
 	}
-	sleep.For(ctx, time.Until(began.Add(length)))
+	sleep.For(ctx, time.Until(ends))
 	if r.hits() > before { // a power-off resets a machine's count
 		p.Effect += r.hits() - before
 	}
@@ -91,6 +96,8 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		r.checkHandovers(&p, handovers)
 		r.checkFollower(ctx, old)
 	}
+	verifyVolumes()
+	r.readVolumes(ctx, false)
 	r.readBack(ctx, &p)
 	r.monitor.compareHashes(ctx)
 	r.sizes = append(r.sizes, r.measure(ctx))
@@ -132,6 +139,14 @@ func (r *run) runStep(ctx context.Context, st Step) (Active, error) {
 		return r.rotate(ctx)
 	case move:
 		return r.moveVIP(ctx)
+	}
+	if st.Replaced {
+		return r.lose(ctx, st)
+	}
+	if st.On == "volume" && st.Do != wipe {
+		if _, err := r.gather(ctx, st.On); err != nil {
+			return Active{}, err
+		}
 	}
 	gs := groups(st.On)
 	for _, g := range gs {

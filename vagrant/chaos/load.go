@@ -51,7 +51,9 @@ type load struct {
 	kv      *durable
 	lin     *linear
 	leases  *leases
-	steady  atomic.Bool // the number of instances must not change
+	volumes []*volume
+	writers []*volumeWriter // of all volumes
+	steady  atomic.Bool     // the number of instances must not change
 
 	notesMu sync.Mutex
 	notes   map[string]string // path -> name, acknowledged
@@ -82,6 +84,12 @@ func (l *load) start(ctx context.Context) (stop func()) {
 	}
 	for i := range 3 {
 		client("lease", kvTime, 200*time.Millisecond, l.leases.client(i))
+	}
+	for _, w := range l.writers {
+		client(w.client, settleTime, writePause, w.write) // a write waits for its volume as long as it takes
+	}
+	for _, v := range l.volumes {
+		group.Go(func() { v.readOften(ctx) })
 	}
 	group.Go(func() { l.kv.run(ctx) })
 	group.Go(func() { l.lin.run(ctx) })

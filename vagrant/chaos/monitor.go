@@ -174,8 +174,8 @@ func (w *monitor) checkAudit(ctx context.Context, newest int) {
 	}
 }
 
-// settled returns an error unless every node reports the same leader, all nodes ready
-// and all apps with their desired number of instances.
+// settled returns an error unless every node reports the same leader, all nodes ready,
+// all apps with their desired number of instances, and all volumes with their copies.
 func (w *monitor) settled(ctx context.Context) error {
 	leader := ""
 	for _, n := range w.nodes {
@@ -195,6 +195,9 @@ func (w *monitor) settled(ctx context.Context) error {
 		}
 		if ready != len(w.nodes) || len(st.Nodes) != ready {
 			return fmt.Errorf("%s reports %d of %d nodes ready", n.name, ready, len(st.Nodes))
+		}
+		if err := copied(st.Volumes, len(w.cluster.Masters())); err != nil {
+			return fmt.Errorf("%s: %w", n.name, err)
 		}
 		for _, a := range st.Apps {
 			if a.Ready != a.Instances || a.Running != a.Instances || a.Deploying != nil {

@@ -14,8 +14,11 @@ type Report struct {
 	Took         time.Duration    `json:"took_ns"`
 	Scenarios    []ScenarioReport `json:"scenarios"`
 	Clients      []ClientStats    `json:"clients"`             // of all scenarios
-	Acknowledged int              `json:"acknowledged_writes"` // that were read back; unless these are all, the run is inconclusive
+	Acknowledged int              `json:"acknowledged_writes"` // keys and notes that were read back; unless these are all, the run is inconclusive
 	Lost         int              `json:"lost_writes"`
+	VolumeWrites int              `json:"volume_writes"` // with fsync, acknowledged and read back
+	VolumeLost   int              `json:"lost_volume_writes"`
+	Losses       []Loss           `json:"losses,omitempty"`
 	Rules        []Rule           `json:"invariants"`
 	Violations   int              `json:"violations"`
 	Growth       []Growth         `json:"growth,omitempty"`
@@ -62,6 +65,7 @@ func (r *run) finish() {
 		rep.Clients = append(rep.Clients, *t)
 	}
 	slices.SortFunc(rep.Clients, func(a, b ClientStats) int { return strings.Compare(a.Client, b.Client) })
+	checkStalls(r.results, rep.Losses)
 	unchecked, undone := r.unchecked(), r.neverDone()
 	rep.Rules, rep.Notes = r.results.list()
 	rep.Violations = r.results.violations()
@@ -73,6 +77,9 @@ func (r *run) finish() {
 	for _, rule := range rep.Rules {
 		if rule.Name == durableRule || rule.Name == noteRule {
 			rep.Lost += rule.Violations
+		}
+		if rule.Name == volumeRule {
+			rep.VolumeWrites, rep.VolumeLost = rule.Checks, rule.Violations
 		}
 	}
 	r.growth()
@@ -98,7 +105,7 @@ func (r *run) finish() {
 
 // perScenario are the invariants that must be checked at least once for each scenario,
 // on average.
-var perScenario = []string{durableRule, noteRule, linearRule, leaseRule, ownerRule, containerRule, commitRule, vipRule, auditRule, targetRule, hashRule, alarmRule}
+var perScenario = []string{durableRule, noteRule, volumeRule, linearRule, leaseRule, ownerRule, containerRule, commitRule, vipRule, auditRule, targetRule, hashRule, alarmRule}
 
 // unchecked returns an invariant that was not checked often enough, or "".
 func (r *run) unchecked() string {
@@ -118,7 +125,7 @@ func (r *Report) Text() string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	ms := func(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
-	fmt.Fprintln(w, "SCENARIO\tFAULTS\tEFFECTS\tREQUESTS\tFAILED\tLONGEST OUTAGE (PAGES)\tLONGEST OUTAGE (WRITES)\tRECOVERED AFTER")
+	fmt.Fprintln(w, "SCENARIO\tFAULTS\tEFFECTS\tREQUESTS\tFAILED\tLONGEST OUTAGE (PAGES)\tLONGEST OUTAGE (KEYS)\tLONGEST OUTAGE (VOLUMES)\tRECOVERED AFTER")
 	for _, p := range r.Scenarios {
 		requests, failed := 0, 0
 		gaps := map[string]time.Duration{}
@@ -127,7 +134,7 @@ func (r *Report) Text() string {
 			failed += t.Failed
 			gaps[t.Client] = t.LongestGap
 		}
-		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\t%s\t%s\n", p.Scenario, p.Faults, p.Effect, requests, failed, ms(gaps["page"]), ms(gaps["kv write"]), ms(p.Settled))
+		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\n", p.Scenario, p.Faults, p.Effect, requests, failed, ms(gaps["page"]), ms(gaps["kv write"]), ms(volumeGap(p.Clients)), ms(p.Settled))
 	}
 	fmt.Fprintln(w, "\nCLIENT\tREQUESTS\tFAILED\tLONGEST OUTAGE\tSLOWEST SUCCESS\tFIRST ERROR")
 	for _, t := range r.Clients {
@@ -166,6 +173,7 @@ func (r *Report) Text() string {
 	if r.Inconclusive != "" {
 		fmt.Fprintf(&b, "\nthe run is inconclusive: %s", r.Inconclusive)
 	}
-	fmt.Fprintf(&b, "\n%d acknowledged writes read back, %d lost; %d violations; seed %d; took %s", r.Acknowledged, r.Lost, r.Violations, r.Seed, r.Took.Round(time.Second))
+	b.WriteString(r.volumesText())
+	fmt.Fprintf(&b, "\n%d acknowledged writes of keys and notes read back, %d lost; %d violations; seed %d; took %s", r.Acknowledged, r.Lost, r.Violations, r.Seed, r.Took.Round(time.Second))
 	return strings.TrimPrefix(b.String(), "\n")
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"slices"
 
@@ -78,6 +79,6 @@ func (r *run) awaitRotation(ctx context.Context) {
 // anyMaster returns the API of a random master.
 func (r *run) anyMaster() *node {
 	masters := r.cluster.Masters()
-	name := masters[r.rand.IntN(len(masters))].Name
+	name := masters[rand.IntN(len(masters))].Name
 	return r.load.nodes[slices.IndexFunc(r.load.nodes, func(n *node) bool { return n.name == name })]
 }

@@ -149,7 +149,10 @@ func (r *run) openLab(ctx context.Context) (remove func(), err error) {
 		return remove, err
 	}
 	r.cluster = r.control.cluster
-	return remove, r.deployApp(ctx)
+	if err := r.deployApp(ctx); err != nil {
+		return remove, err
+	}
+	return remove, r.deployWriters(ctx)
 }
 
 // deployApp deploys the app for the load, unless it is deployed.
@@ -226,6 +229,7 @@ func (r *run) runScenarios(ctx context.Context, list []Scenario) (*Report, error
 	if n := len(r.report.Scenarios); n > 0 {
 		r.readBack(ctx, &r.report.Scenarios[n-1]) // writes after its own check
 	}
+	r.readVolumes(ctx, true)
 	r.monitor.checkAudit(ctx, 0)
 	r.monitor.compareAnswers(ctx)
 	r.monitor.checkAlarms(ctx)

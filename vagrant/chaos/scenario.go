@@ -30,6 +30,9 @@ type Step struct {
 	Yields bool
 	// Shown says that 'appliance net' and 'appliance doctor' must show the fault while it lasts (oneway, clock).
 	Shown bool
+	// Replaced says that the fault lasts until another master serves the volumes. For is only an estimate then; later
+	// steps wait.
+	Replaced bool
 }
 
 // What a step can do besides faults.
@@ -79,11 +82,15 @@ var Scenarios = []Scenario{
 	{"node-wiped", "an agent and the master that serves the app's volume lose their disks and join again", 20 * s, []Step{
 		{At: 2 * s, Do: wipe, On: "ms2"},
 		{At: 4 * s, Do: wipe, On: "volume"}}, false, false},
-	{"volume-lost", "the master that serves the app's volume is killed, frozen, partitioned, and loses power", 62 * s, []Step{
-		{At: 2 * s, Every: 60 * s, Do: fault.Kill, On: "volume", For: 4 * s},
-		{At: 16 * s, Every: 60 * s, Do: fault.Pause, On: "volume", For: 6 * s},
-		{At: 32 * s, Every: 60 * s, Do: Partition, On: "volume", For: 6 * s},
-		{At: 48 * s, Every: 60 * s, Do: PowerOff, On: "volume", For: 6 * s}}, false, true},
+	{"volume-lost", "the master that serves the volumes is killed, frozen, partitioned, and loses power, each time until another one serves them", 16 * s, []Step{
+		{At: 1 * s, Every: 16 * s, Do: fault.Kill, On: "volume", Replaced: true, For: 3 * s},
+		{At: 5 * s, Every: 16 * s, Do: fault.Pause, On: "volume", Replaced: true, For: 3 * s},
+		{At: 9 * s, Every: 16 * s, Do: Partition, On: "volume", Replaced: true, For: 3 * s},
+		{At: 13 * s, Every: 16 * s, Do: PowerOff, On: "volume", Replaced: true, For: 3 * s}}, false, false},
+	{"volume-disk", "the disk of the master that serves the volumes becomes slow, is full, and hangs", 48 * s, []Step{
+		{At: 2 * s, Do: fault.SlowDisk, On: "volume", For: 12 * s, Spec: Spec{Delay: 300 * time.Millisecond}},
+		{At: 18 * s, Do: fault.FullDisk, On: "volume", For: 12 * s},
+		{At: 34 * s, Do: fault.HungDisk, On: "volume", For: 12 * s}}, false, true},
 	{"restart-all", "the services are restarted gracefully, one after the other, as in an upgrade", 26 * s, []Step{
 		{At: 1 * s, Every: 3500 * time.Millisecond, Do: restart, On: "next"}}, false, false},
 	{"slow-links", "a master and an agent have slow network links", 28 * s, []Step{

@@ -1,0 +1,262 @@
+package chaos
+
+import (
+	"archive/tar"
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"appliance/node/api"
+	"appliance/raft/model"
+	"appliance/raft/sleep"
+	"appliance/vagrant/chaos/writer"
+	"appliance/vagrant/lab"
+)
+
+const (
+	// ownVolume is used by one host, which therefore gets a delegation (nfs/DESIGN.md), and sharedVolume by two.
+	ownVolume    = "chaos-own"
+	sharedVolume = "chaos-shared"
+	// volumeClient begins the names of their clients.
+	volumeClient = "volume write"
+
+	writerSocket = "chaos-writer.sock"   // beside that of the machine's API
+	writePause   = 30 * time.Millisecond // between two writes of a client
+	maxCopies    = 3                     // of a volume, if there are so many masters
+)
+
+// writerApps are the machines with a writer app, and the volumes that it mounts.
+var writerApps = []struct {
+	machine string
+	volumes []string
+}{{"ms1", []string{ownVolume, sharedVolume}}, {"ms2", []string{sharedVolume}}}
+
+// deployWriters deploys the writer apps and adds their clients to the load. They run
+// the machine's own binary, so that any image will do.
+func (r *run) deployWriters(ctx context.Context) error {
+	volumes := map[string]*volume{}
+	for _, name := range []string{ownVolume, sharedVolume} {
+		volumes[name] = &volume{name: name, results: r.results, read: r.readFile}
+		r.load.volumes = append(r.load.volumes, volumes[name])
+	}
+	for _, a := range writerApps {
+		app := newNodeAt(a.machine, filepath.Join(filepath.Dir(r.lab.APISocket(a.machine)), writerSocket))
+		mounts := []model.VolumeMount{{HostPath: "/usr/local/bin", Path: "/host/bin", ReadOnly: true}, {HostPath: "/run/appliance", Path: "/host/run"}}
+		for _, name := range a.volumes {
+			mounts = append(mounts, model.VolumeMount{Name: name, Path: "/" + name, Shared: name == sharedVolume})
+			w := &volumeWriter{client: fmt.Sprintf("%s, %s on %s", volumeClient, name, a.machine), app: app, volume: volumes[name]}
+			volumes[name].writers, r.load.writers = append(volumes[name].writers, w), append(r.load.writers, w)
+		}
+		spec, err := json.Marshal(map[string]any{
+			"command": []string{"/host/bin/appliance"}, "env": map[string]string{writer.SocketEnv: "/host/run/" + writerSocket},
+			"network": "none", "volumes": mounts, "killGrace": "1s", "upgrade": map[string]string{"settle": "0s"},
+			"constraints": []model.Constraint{{Attribute: "hostname", Operator: "IS", Value: a.machine}},
+		})
+		if err == nil {
+			err = r.post(ctx, "/deploy", api.DeployRequest{App: "chaos-writer-" + a.machine, Env: envTest, Image: appName, Spec: spec})
+		}
+		if err != nil {
+			return fmt.Errorf("deploy the app that writes to volumes on %s: %w", a.machine, err)
+		}
+	}
+	for _, w := range r.load.writers {
+		if err := retry(ctx, settleTime, func(ctx context.Context) error { return w.do(ctx, http.MethodDelete, "none", nil) }); err != nil {
+			return fmt.Errorf("the app of client %q does not answer: %w: see why with 'appliance ps'", w.client, err)
+		}
+	}
+	return nil
+}
+
+// post makes a request to the API of a master.
+func (r *run) post(ctx context.Context, path string, request any) error {
+	body, err := json.Marshal(request)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, settleTime)
+	defer cancel()
+	_, _, err = r.anyMaster().do(ctx, http.MethodPost, api.Prefix+path, string(body))
+	return err
+}
+
+// readFile has the master of a volume read a file. One that does not exist is empty.
+func (r *run) readFile(ctx context.Context, volume, file string) ([]byte, error) {
+	var out, errs bytes.Buffer
+	code, err := r.lab.Exec(ctx, r.anyMaster().name, lab.Command{Args: []string{"appliance", "volumes", "cp", volume + ":/" + file, "-"}, Stdout: &out, Stderr: &errs})
+	switch {
+	case err != nil:
+		return nil, err
+	case strings.Contains(errs.String(), "there is no "+file):
+		return nil, nil
+	case code != 0:
+		return nil, errors.New(strings.TrimSpace(errs.String()))
+	}
+	archive := tar.NewReader(&out)
+	if _, err := archive.Next(); err != nil {
+		return nil, err
+	}
+	return io.ReadAll(archive)
+}
+
+// readOften reads records back during long scenarios.
+func (v *volume) readOften(ctx context.Context) {
+	for sleep.For(ctx, time.Second) == nil {
+		if v.many() {
+			try, cancel := context.WithTimeout(ctx, settleTime)
+			_ = v.check(try) // may fail during a fault; it is retried after a second
+			cancel()
+		}
+	}
+}
+
+// readVolumes checks that every acknowledged write to volumes can be read. Unless all
+// are wanted, it leaves out the volume of one host: that would lose its delegation, and
+// get it again only after the next scenario's first fault.
+func (r *run) readVolumes(ctx context.Context, all bool) {
+	for _, v := range r.load.volumes {
+		if !all && v.name == ownVolume {
+			continue
+		}
+		long, cancel := context.WithTimeout(ctx, settleTime) // a large file may take longer than one attempt of retry
+		err := retry(long, settleTime, func(context.Context) error { return v.check(long) })
+		cancel()
+		if err != nil && ctx.Err() == nil {
+			r.results.violate(targetRule, "volume %s cannot be read back: %v", v.name, err)
+		}
+	}
+}
+
+// awaitWrites waits until each writer has completed a new write.
+func (l *load) awaitWrites(ctx context.Context) error {
+	began := time.Now()
+	for _, w := range l.writers {
+		for !w.wrote(began) {
+			if sleep.For(ctx, writePause) != nil || time.Since(began) > settleTime {
+				return fmt.Errorf("no write of client %q was acknowledged for %s", w.client, time.Since(began).Round(time.Second))
+			}
+		}
+	}
+	return nil
+}
+
+// gather moves the writers' volumes to the master that a target names, so that a fault
+// there hits them. It returns that master when they have all copies and are in use again.
+func (r *run) gather(ctx context.Context, target string) (master string, err error) {
+	err = retry(ctx, settleTime, func(ctx context.Context) error {
+		list, err := r.control.pick(ctx, target, nil)
+		if err != nil {
+			return err
+		}
+		master = list[0]
+		volumes, err := get[[]api.VolumeView](ctx, r.anyMaster(), api.Prefix+"/volumes")
+		if err != nil {
+			return err
+		}
+		var moves errgroup.Group
+		for _, v := range volumes {
+			if (v.Name == ownVolume || v.Name == sharedVolume) && v.PrimaryName != master {
+				moves.Go(func() error { return r.post(ctx, "/volumes/move", api.MoveVolume{Name: v.Name, To: master}) })
+			}
+		}
+		if err := moves.Wait(); err != nil {
+			return err
+		}
+		if volumes, err = get[[]api.VolumeView](ctx, r.anyMaster(), api.Prefix+"/volumes"); err != nil {
+			return err
+		}
+		return copied(volumes, len(r.cluster.Masters()))
+	})
+	if err == nil {
+		err = r.load.awaitWrites(ctx)
+	}
+	return master, err
+}
+
+// copied returns an error unless all volumes have all their copies.
+func copied(volumes []api.VolumeView, masters int) error {
+	for _, v := range volumes {
+		if !v.Local && len(v.InSync) < min(masters, maxCopies) {
+			return fmt.Errorf("volume %s has complete copies only on %s", v.Name, strings.Join(v.InSyncNames, ", "))
+		}
+	}
+	return nil
+}
+
+const unnoticedRule = "faults of masters cause no I/O error and no restart of an app"
+
+// singleMasters are the targets that name one master, the same one each time they are resolved.
+var singleMasters = []string{"leader", "vip", "volume"}
+
+// onlyMasters reports whether no step has an agent as its target.
+func (sc Scenario) onlyMasters() bool {
+	return !slices.ContainsFunc(sc.Steps, func(st Step) bool {
+		return !slices.Contains(singleMasters, st.On) && st.On != "masters"
+	})
+}
+
+// watchVolumes puts the volumes where a scenario's first fault for a single master will
+// be. The result checks, after the recovery, what their apps have noticed.
+func (r *run) watchVolumes(ctx context.Context, sc Scenario) (verify func()) {
+	violate := func(rule string, err error) {
+		if err != nil && ctx.Err() == nil {
+			r.results.violate(rule, "%s: %v", sc.Name, err)
+		}
+	}
+	first := ""
+	for _, st := range slices.Backward(sc.Steps) {
+		if word, _, _ := strings.Cut(st.On, " "); slices.Contains(singleMasters, word) {
+			first = word
+		}
+	}
+	steady := first == "volume" && sc.onlyMasters() // then a task of Notejam that ends was restarted
+	if steady {
+		r.load.steady.Store(true)
+		violate(targetRule, r.load.resetScale(ctx))
+		r.awaitRecovery(ctx)
+	}
+	if first != "" {
+		_, err := r.gather(ctx, first)
+		violate(targetRule, err)
+	}
+	var before []string
+	if steady {
+		before = r.tasks(ctx)
+	}
+	return func() {
+		violate(targetRule, r.load.awaitWrites(ctx))
+		r.load.checkNoticed(sc)
+		if steady {
+			if after := r.tasks(ctx); !slices.Equal(before, after) {
+				violate(unnoticedRule, fmt.Errorf("tasks were replaced: before %v, after %v", before, after))
+			}
+			r.load.steady.Store(false)
+		}
+	}
+}
+
+// checkNoticed checks the errors and restarts of writers since the last call.
+func (l *load) checkNoticed(sc Scenario) {
+	for _, w := range l.writers {
+		n := w.swapNoticed()
+		if !sc.onlyMasters() {
+			continue // a host that is down or unreachable may lose its tasks and volumes
+		}
+		l.results.check(unnoticedRule, 1)
+		if n.errors > 0 {
+			l.results.violate(unnoticedRule, "%s: %d errors of client %q: %s", sc.Name, n.errors, w.client, n.first)
+		}
+		if n.restarts > 0 {
+			l.results.violate(unnoticedRule, "%s: the app of client %q was restarted", sc.Name, w.client)
+		}
+	}
+}

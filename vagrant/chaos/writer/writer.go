@@ -1,0 +1,129 @@
+// Package writer is the app through which package chaos writes to volumes. It runs in
+// a container, and takes requests on a unix socket:
+//
+//	PUT /FILE?at=OFFSET   writes the body and calls fsync
+//	DELETE /FILE          closes and removes the file
+//
+// Files stay open between requests, like those of a database. The status 500 says that
+// a system call has failed.
+package writer
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"sync"
+	"time"
+)
+
+const (
+	// SocketEnv is the variable that makes a process a writer. It has the path of the socket.
+	SocketEnv = "APPLIANCE_CHAOS_WRITER"
+	// ProcessHeader is in each response, and differs for each process.
+	ProcessHeader = "Process"
+
+	maxBody = 1 << 20
+	maxOpen = 16 // files
+)
+
+// Applet runs this process as a writer if the environment says so, and then does not
+// return. Otherwise it returns false.
+func Applet() bool {
+	socket := os.Getenv(SocketEnv)
+	if socket == "" {
+		return false
+	}
+	_ = os.Remove(socket) // that of the previous writer, if there was one
+	l, err := net.Listen("unix", socket)
+	if err == nil {
+		err = (&http.Server{Handler: New("/"), ReadHeaderTimeout: time.Minute}).Serve(l)
+	}
+	fmt.Fprintln(os.Stderr, err)
+	os.Exit(1)
+	return true
+}
+
+type writer struct {
+	root, process string
+
+	mu   sync.Mutex
+	open map[string]*os.File // by path
+}
+
+// New returns a writer of the files below root.
+func New(root string) http.Handler {
+	return &writer{root: root, process: rand.Text(), open: map[string]*os.File{}}
+}
+
+func (w *writer) ServeHTTP(out http.ResponseWriter, r *http.Request) {
+	out.Header().Set(ProcessHeader, w.process)
+	path := filepath.Join(w.root, filepath.Clean("/"+r.URL.Path))
+	data, err := io.ReadAll(http.MaxBytesReader(out, r.Body, maxBody))
+	at, bad := strconv.ParseInt(r.URL.Query().Get("at"), 10, 64)
+	switch {
+	case r.Method == http.MethodDelete:
+		err = w.remove(path)
+	case r.Method == http.MethodPut && err == nil && bad == nil:
+		err = w.write(path, data, at)
+	default:
+		http.Error(out, "the requests are PUT /FILE?at=OFFSET and DELETE /FILE", http.StatusBadRequest)
+		return
+	}
+	if err != nil {
+		http.Error(out, err.Error(), http.StatusInternalServerError)
+	}
+}
+
+// write closes the file after an error, so that the next request opens it again.
+func (w *writer) write(path string, data []byte, at int64) (err error) {
+	f := w.take(path)
+	if f == nil {
+		if f, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o644); err != nil {
+			return err
+		}
+	}
+	if _, err = f.WriteAt(data, at); err == nil {
+		err = f.Sync()
+	}
+	if err != nil || !w.keep(path, f) {
+		return errors.Join(err, f.Close())
+	}
+	return nil
+}
+
+func (w *writer) remove(path string) (err error) {
+	if f := w.take(path); f != nil {
+		err = f.Close()
+	}
+	if e := os.Remove(path); !errors.Is(e, fs.ErrNotExist) {
+		err = errors.Join(err, e)
+	}
+	return err
+}
+
+// take returns a file that was kept open, or nil.
+func (w *writer) take(path string) *os.File {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	f := w.open[path]
+	delete(w.open, path)
+	return f
+}
+
+// keep reports whether there was room for the file.
+func (w *writer) keep(path string, f *os.File) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if len(w.open) >= maxOpen || w.open[path] != nil {
+		return false
+	}
+	w.open[path] = f
+	return true
+}
