@@ -49,7 +49,7 @@ func (rd *reader) haproxy() {
 		groups := words(cmp.Or(o.take("GROUP"), rd.Labels[haproxyGroup]))
 		_, said := o["ENABLED"]
 		switch {
-		case said && !yes(o.take("ENABLED")), (fallback || len(hosts) > 0) && len(groups) > 0 && rd.private("haproxy.group", groups):
+		case said && !yes(o.take("ENABLED")), (fallback || len(hosts) > 0) && len(groups) > 0 && rd.private(AcceptGroups, groups):
 			rd.closed = rd.closed || fallback
 		case len(hosts) > 0:
 			rd.vhosts(at, o, r, hosts)
@@ -59,13 +59,25 @@ func (rd *reader) haproxy() {
 		case fallback && len(o) > 0:
 			rd.closed, r.Route = true, rd.fallback
 			rd.vhosts(at, o, r, []string{rd.Host})
-		case len(rd.Routes) > 0 && o["AUTH"]+o["BACKEND_NETWORK_ALLOWED_ACL"] != "":
-			rd.refuse("%sAUTH and %[1]sBACKEND_NETWORK_ALLOWED_ACL need %[1]sVHOST; to protect all routes, write %sbasicAuth or %[2]sallowIPs", at, ownAll)
 		default:
 			rd.ignore(at, o)
 		}
+		if o["AUTH"]+o["BACKEND_NETWORK_ALLOWED_ACL"] != "" {
+			rd.unguarded = append(rd.unguarded, i)
+		}
 	}
 	rd.ignore("", left)
+}
+
+// unusedGuards refuses open routes to a port whose login or list of addresses for marathon-lb has got no route.
+func (rd *reader) unusedGuards() {
+	for _, port := range rd.unguarded {
+		if slices.ContainsFunc(rd.routes, func(r route) bool {
+			return (r.Port == port || r.Port == AnyPort) && len(r.BasicAuth)+len(r.AllowIPs) == 0
+		}) {
+			rd.refuse("HAPROXY_%d_AUTH and HAPROXY_%[1]d_BACKEND_NETWORK_ALLOWED_ACL need HAPROXY_%[1]d_VHOST; to protect all routes, write %sbasicAuth or %[2]sallowIPs", port, ownAll)
+		}
+	}
 }
 
 // vhosts adds the routes of one port. Its labels begin with at.

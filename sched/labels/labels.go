@@ -57,12 +57,13 @@ type route struct {
 
 type reader struct {
 	App
-	out      Result
-	routes   []route
-	fallback model.Route     // the default route
-	closed   bool            // there is no default route
-	names    map[string]bool // of routes, also of those that are not published
-	used     map[string]bool // middlewares
+	out       Result
+	routes    []route
+	fallback  model.Route     // the default route
+	closed    bool            // there is no default route
+	names     map[string]bool // of routes, also of those that are not published
+	used      map[string]bool // middlewares
+	unguarded []int           // ports, see unusedGuards
 }
 
 // Read returns the routes of an app. Their values are not validated.
@@ -78,6 +79,7 @@ func Read(app App) Result {
 		}
 	}
 	rd.own(own)
+	rd.unusedGuards()
 	for i := range rd.routes {
 		rd.compare(&rd.routes[i])
 		rd.out.Routes = append(rd.out.Routes, rd.routes[i].Route)
@@ -91,6 +93,9 @@ func ForRoutes(label string) bool {
 	return haproxyLabel.MatchString(label) || label == haproxyGroup || name == Accept ||
 		slices.ContainsFunc([]string{traefikPrefix, ownAll, ownOne}, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 }
+
+// AcceptGroups is the field by which groups of marathon-lb that seem to be internal get routes.
+const AcceptGroups = "haproxy.group"
 
 // maxNotes limits warnings, and refusals.
 const maxNotes = 100

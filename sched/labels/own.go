@@ -39,6 +39,11 @@ func (rd *reader) own(own settings) {
 	if len(rd.routes) == 0 {
 		rd.ignore(ownAll, all)
 	}
+	for _, name := range own.names(ownOne) {
+		if rd.names[name] && len(rd.routes) > 0 && !slices.ContainsFunc(rd.routes, func(r route) bool { return r.name == name }) {
+			rd.refuse("the labels %s%s.FIELD would have no effect, since %[2]s has no route of its own: use the name of another one, or write %sFIELD for all", ownOne, name, ownAll)
+		}
+	}
 	for i := range rd.routes {
 		r := &rd.routes[i]
 		for _, at := range []string{ownAll, ownOne + r.name + "."} {

@@ -68,7 +68,7 @@ func (c *call) prepare(doc map[string]any, id string, replace bool) (*change, er
 	if err := sched.Validate(spec); err != nil { // also limits the labels
 		return nil, err
 	}
-	read := readLabels(spec)
+	read := readLabels(spec, accepted(spec, before)...)
 	if !ch.scale {
 		if err := c.publish(spec, before, &read); err != nil {
 			return nil, err

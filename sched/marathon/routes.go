@@ -2,6 +2,7 @@ package marathon
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,8 +13,8 @@ import (
 )
 
 // readLabels returns the routes that an app's labels stand for. A Marathon document cannot contain routes.
-func readLabels(spec *model.AppSpec) labels.Result {
-	app := labels.App{Labels: spec.Labels, Ports: len(spec.Ports), Port: func(text string) (int, error) { return namedPort(spec, text) }}
+func readLabels(spec *model.AppSpec, accept ...string) labels.Result {
+	app := labels.App{Accept: accept, Labels: spec.Labels, Ports: len(spec.Ports), Port: func(text string) (int, error) { return namedPort(spec, text) }}
 	for _, r := range spec.DefaultRoutes() {
 		app.Host = r.Host
 	}
@@ -53,13 +54,40 @@ func (c *call) publish(spec, old *model.AppSpec, read *labels.Result) error {
 		faults = append(faults, "keep the app from visitors, but older nodes give every app with a port a route: finish the upgrade of the cluster first")
 	}
 	spec.Routes = read.Routes
-	if old != nil && len(faults) == 0 {
+	if old != nil && !publishedInAnyGroup(old) && len(faults) == 0 {
 		faults = keepRoutes(spec, old, read)
 	}
 	if len(faults) > 0 {
 		return invalid("Object is not valid", []detail{{"/labels", faults}})
 	}
 	return nil
+}
+
+// accepted returns the refusals that do not apply to the next spec of an app. old is its present one, or nil.
+func accepted(spec, old *model.AppSpec) []string {
+	if old != nil && publishedInAnyGroup(old) && maps.Equal(groups(spec), groups(old)) {
+		return []string{labels.AcceptGroups}
+	}
+	return nil
+}
+
+// publishedInAnyGroup reports whether an app has the routes of its VHOST labels although its group seems to be internal, as
+// older versions gave them. It keeps them as long as its groups stay the same.
+func publishedInAnyGroup(old *model.AppSpec) bool {
+	was := old.Published()
+	has := func(accept ...string) bool {
+		return slices.EqualFunc(was, readLabels(old, accept...).Routes, func(a, b model.Route) bool { return a.Host == b.Host && a.Port == b.Port })
+	}
+	return old.Marathon != nil && !sameJSON(was, old.DefaultRoutes()) && has(labels.AcceptGroups) && !has()
+}
+
+// groups returns the labels that name groups of marathon-lb.
+func groups(spec *model.AppSpec) map[string]string {
+	out := maps.Clone(spec.Labels)
+	maps.DeleteFunc(out, func(name, _ string) bool {
+		return !strings.HasPrefix(name, "HAPROXY_") || !strings.HasSuffix(name, "_GROUP")
+	})
+	return out
 }
 
 // keepRoutes keeps routes that do not come from labels, such as those of an app file, and keeps an app without routes

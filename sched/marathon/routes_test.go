@@ -132,3 +132,26 @@ func TestOpenReleaseGetsItsRulesWithTheNextChange(t *testing.T) {
 		r.put(`{"cpus":0.2}`, c[1], c[2])
 	}
 }
+
+// Older versions gave routes to all groups. Labels must go on deciding about those.
+func TestRoutesOfOlderVersionsInAnyGroupFollowTheirLabels(t *testing.T) {
+	const group = `"HAPROXY_GROUP":"prod","HAPROXY_0_VHOST":"a"`
+	for labels, want := range map[string]string{
+		group:                                  `[{"host":"a"}]`,
+		group + `,"HAPROXY_0_ENABLED":"false"`: "",
+		group + `,"HAPROXY_0_BACKEND_NETWORK_ALLOWED_ACL":"10.0.0.7"`: `[{"host":"a","allowIPs":["10.0.0.7"]}]`,
+	} {
+		var doc map[string]any
+		dec := json.NewDecoder(strings.NewReader(web + `,"labels":{` + group + `}}`))
+		dec.UseNumber()
+		if err := dec.Decode(&doc); err != nil {
+			t.Fatal(err)
+		}
+		spec, _ := parse(doc, "/test/a")
+		spec.Routes = []model.Route{{Host: "a"}}
+		r := currentRig(t)
+		r.Deploy(t, *spec)
+		r.put(`{"cpus":0.2}`, `[{"host":"a"}]`, "")
+		r.put(`{"labels":{`+labels+`}}`, want, "")
+	}
+}
