@@ -69,7 +69,8 @@ func TestSecrets(t *testing.T) {
 
 // testSecrets runs two tasks by an agent with this engine. Each must have its own
 // secret, as a file and in its environment, and not the other's. No file of the engine
-// may contain either, and after the tasks have ended, no file at all.
+// may contain either, and after the tasks have ended, no file at all. Each also has the files
+// of its app file and a tmpfs, which is all that it can write to.
 func testSecrets(t *testing.T, rt runtime.Runtime) {
 	h := newKeeper(t, rt)
 	exec := func(id string, args ...string) (int, string) {
@@ -99,6 +100,20 @@ func testSecrets(t *testing.T, rt runtime.Runtime) {
 		}
 		if code, _ := exec(id, "/app", "write", "/run/secrets/"+app.own, "x"); code == 0 {
 			t.Errorf("%s can change its secret", app.own)
+		}
+		for path, want := range map[string]string{"/etc/app/password": h.values[app.own], "/etc/app/config": "of " + app.own, "/run/secrets/config": "of " + app.own} {
+			if code, _ := exec(id, "/app", "write", path, "x"); code == 0 {
+				t.Errorf("%s can change %s", app.own, path)
+			}
+			if _, out := exec(id, "/app", "read", path); out != want {
+				t.Errorf("%s: %s has %q", app.own, path, out)
+			}
+		}
+		if code, _ := exec(id, "/app", "write", "/scratch/file", "x"); code != 0 {
+			t.Errorf("%s cannot write to its tmpfs", app.own)
+		}
+		if code, _ := exec(id, "/app", "write", "/tmp/file", "x"); code == 0 {
+			t.Errorf("%s can change its image", app.own)
 		}
 	}
 	h.nowhere(t)
@@ -165,6 +180,8 @@ func (h *keeper) run(t *testing.T, name, user string) {
 	h.values[name] = name + "/" + rand.Text()
 	app := "/test/" + name
 	spec := model.AppSpec{ID: app, Image: secretsRef, Args: []string{"run"}, User: user, Network: "none", Secrets: map[string]string{"SECRET": name}}
+	spec.Container = &model.ContainerOptions{ReadOnly: true, Tmpfs: []model.Tmpfs{{Path: "/scratch", Size: 1}}, Files: []model.ContainerFile{
+		{Path: "/etc/app/password", Secret: name}, {Path: "/etc/app/config", Content: "of " + name}, {Path: "/run/secrets/config", Content: "of " + name}}}
 	h.Must(&command.PutSecret{Secret: model.Secret{Name: name, Env: "test", Version: 1, Key: "k1", Wrapped: []byte("only masters open it")}},
 		&command.CreateRelease{Release: model.Release{App: app, Spec: spec}, Instances: 1, Deployment: model.Deployment{ID: name}},
 		&command.CreateTasks{Tasks: []model.Task{{ID: name, App: app, Release: 1, Env: "test"}}},
