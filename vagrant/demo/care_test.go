@@ -1,0 +1,200 @@
+package demo
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"appliance/node/api"
+	"appliance/raft/needs"
+)
+
+// TestCareOfVolumes does to Notejam's volume what an operator does: it moves it, upgrades and stops its master,
+// returns to a snapshot, clones and resizes it, and makes a backup. Then all machines are lost, and one command brings
+// the notes back on another one.
+func TestCareOfVolumes(t *testing.T) {
+	t.Parallel()
+	needs.Root(t)
+	const (
+		volume     = appName + "-" + envTest
+		repository = "/var/lib/appliance/elsewhere"
+	)
+	password, large := filepath.Join(t.TempDir(), "password"), filepath.Join(t.TempDir(), "large")
+	for file, text := range map[string]string{password: "correct horse\n", large: strings.Repeat("x", 3<<20)} {
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := newCare(t, "mm1", "mm2", "mm3")
+	c.must("volumes", "create", volume, "--size", "100M", "--env", envTest)
+	c.must("build", c.o.App)
+	c.must("deploy", appName, "--instances", "1")
+	user := c.visitor()
+	_, err := user.signUp(t.Context(), "newcomer@example.org")
+	c.check(err)
+	c.write(user, "first")
+
+	// Three ways in which another master gets the volume.
+	to := "mm2"
+	if c.volume(volume).PrimaryName == to {
+		to = "mm3"
+	}
+	c.says(to+" serves "+volume+" now", "volumes", "move", volume, to)
+	c.refuses("serves volume "+volume+" already", "volumes", "move", volume, to)
+	c.write(user, "moved")
+	c.handsOver(volume, func(master string) { c.must("lab", "upgrade", master, "--binary", c.o.Binary) })
+	c.write(user, "upgraded")
+	c.handsOver(volume, func(master string) { c.must("lab", "stop", master); c.must("lab", "start", master) })
+	c.write(user, "stopped")
+
+	var snapshot api.CloneVolume
+	c.check(json.Unmarshal([]byte(c.must("volumes", "snapshot", volume, "--json")), &snapshot))
+	c.write(user, "regretted")
+	c.must("volumes", "resize", volume, "200M")
+	c.refuses("is in use", "volumes", "restore", volume, snapshot.To)
+	c.must("scale", appName, "0")
+	c.must("volumes", "restore", volume, snapshot.To)
+	c.must("scale", appName, "1")
+	c.shows(user, "regretted", "first", "moved", "upgraded", "stopped")
+
+	c.must("volumes", "clone", volume, "trial")
+	c.says("notejam", "volumes", "ls", "trial")
+	c.must("volumes", "resize", "trial", "2M")
+	c.refuses("no space left", "volumes", "cp", large, "trial:/large")
+
+	c.write(user, "last")
+	c.says("no backup was ever made", "doctor")
+	c.must("lab", "exec", "mm1", "mkdir", repository)
+	c.must("backup", "create", repository, "--password-file", password)
+	c.says("the last complete backup is from", "doctor")
+	c.refuses("does not exist", "backup", "create", "/not/mounted", "--password-file", password)
+	c.eventually(func(ctx context.Context) error { return c.prints(ctx, "a backup has failed", "doctor") })
+
+	saved := filepath.Join(t.TempDir(), "saved")
+	c.check(os.CopyFS(saved, os.DirFS(c.onHost(repository))))
+	c.must("lab", "down")
+	c = newCare(t, "mm3")
+	c.check(os.CopyFS(c.onHost(repository), os.DirFS(saved)))
+	c.says("1 app, 3 volumes", "backup", "restore", repository, "--password-file", password)
+	back := c.visitor()
+	back.email, back.http.Jar = user.email, user.http.Jar // the session is on the volume
+	c.shows(back, "regretted", "first", "stopped", "last")
+	for name, limit := range map[string]uint64{volume: 200 << 20, snapshot.To: 100 << 20} {
+		if v := c.volume(name); v.MaxBytes != limit || v.Env != envTest {
+			t.Errorf("the settings have changed: %+v", v.Volume)
+		}
+	}
+	c.refuses("no space left", "volumes", "cp", large, "trial:/again")
+}
+
+// care is a lab whose machines are masters that run apps. Its methods end the test if something fails.
+type care struct {
+	*Demo
+	t *testing.T
+}
+
+func newCare(t *testing.T, machines ...string) care {
+	t.Helper()
+	c := care{onlyMachines(t, newDemo(t), machines...), t}
+	c.must("lab", "up", "--cluster", c.o.ClusterFile, "--name", c.o.Name)
+	c.check(c.open())
+	return c
+}
+
+func (c care) check(err error) {
+	c.t.Helper()
+	if err != nil {
+		c.logDiagnostics(c.t)
+		c.t.Fatal(err)
+	}
+}
+
+func (c care) eventually(check func(context.Context) error) {
+	c.t.Helper()
+	c.check(await(c.t.Context(), stepTime, check))
+}
+
+func (c care) must(args ...string) string {
+	c.t.Helper()
+	out, err := c.run(c.t.Context(), args...)
+	c.check(err)
+	return out
+}
+
+// prints returns an error unless the output of a command has the text, whatever its exit code.
+func (c care) prints(ctx context.Context, text string, args ...string) error {
+	res, err := c.Command(ctx, args...)
+	if err == nil && !strings.Contains(res.Stdout, text) {
+		err = fmt.Errorf("appliance %v does not say %q:\n%s%s", args, text, res.Stdout, res.Stderr)
+	}
+	return err
+}
+
+func (c care) says(text string, args ...string) {
+	c.t.Helper()
+	c.check(c.prints(c.t.Context(), text, args...))
+}
+
+func (c care) refuses(why string, args ...string) {
+	c.t.Helper()
+	if _, err := c.run(c.t.Context(), args...); err == nil || !strings.Contains(err.Error(), why) {
+		c.check(fmt.Errorf("appliance %v: want the error %q, got %v", args, why, err))
+	}
+}
+
+// onHost returns where the host has a directory below the data of the first machine.
+func (c care) onHost(dir string) string {
+	return filepath.Join(c.o.Dir, c.cluster.Machines[0].Name, "data", filepath.Base(dir))
+}
+
+// volume returns a volume when all masters have it.
+func (c care) volume(name string) api.VolumeView {
+	c.t.Helper()
+	v, err := c.copied(c.t.Context(), name)
+	c.check(err)
+	return v
+}
+
+// handsOver checks that the master of a volume gives it to another one before its process ends.
+func (c care) handsOver(volume string, end func(master string)) {
+	c.t.Helper()
+	before := c.volume(volume)
+	end(before.PrimaryName)
+	if v := c.volume(volume); v.Primary == before.Primary || !v.Handed {
+		c.check(fmt.Errorf("%s has not handed the volume over: %+v", before.PrimaryName, v.Volume))
+	}
+}
+
+// visitor waits until the app answers on the first machine.
+func (c care) visitor() *visitor {
+	c.t.Helper()
+	addr := net.JoinHostPort(c.cluster.Machines[0].Address.String(), "80")
+	c.eventually(c.front(addr, envTest))
+	return newVisitor(addr, "app-"+envTest, false)
+}
+
+func (c care) write(user *visitor, note string) {
+	c.t.Helper()
+	c.visitor() // its machine may just have started
+	_, err := user.write(c.t.Context(), note, "text")
+	c.check(err)
+}
+
+// shows checks that the user has the notes, and not the one that is gone.
+func (c care) shows(user *visitor, gone string, notes ...string) {
+	c.t.Helper()
+	c.visitor()
+	p, err := user.get(c.t.Context(), "/")
+	c.check(err)
+	for _, note := range notes {
+		c.check(user.checkPage(p, note))
+	}
+	if user.checkPage(p, gone) == nil {
+		c.check(fmt.Errorf("the note %q is still there", gone))
+	}
+}
