@@ -44,6 +44,20 @@ func stage(do func(Command) Result, id string, file []byte, size int) {
 	}
 }
 
+// The timer and the repository are outside of the state: a restore does not change them.
+func TestRestoreKeepsWhatIsKnownOfBackups(t *testing.T) {
+	store, do := founded(t)
+	do(&RaiseLevel{Level: Speaks, Nodes: []NodeLevel{{Node: "n1", Level: Speaks}}, At: noon})
+	file := save(t, store)
+	do(&ExpectBackups{Every: model.Duration(time.Hour)})
+	do(&RecordBackup{At: noon})
+	stage(do, "r1", file, 1000)
+	res := do(&EndRestore{ID: "r1", Commit: true, At: noon})
+	if c := state.Clusters.Get(store.Snapshot(), "c"); res.Err != nil || !c.BackedUp.Equal(noon) || c.BackupEvery.D() != time.Hour {
+		t.Errorf("%+v, %v", c, res.Err)
+	}
+}
+
 func TestRestoreReplacesTheState(t *testing.T) {
 	store, do := founded(t)
 	file := save(t, store)
