@@ -77,6 +77,9 @@ type Status struct {
 	Impaired bool      `json:"impaired,omitempty"`
 	// Holder is the source address of the node that holds the addresses, if known.
 	Holder netip.Addr `json:"holder,omitzero"`
+	// Contests counts the adverts of other holders that this node got while it held the
+	// addresses, and kept them.
+	Contests int `json:"contests,omitempty"`
 	// Outdated is a neighbour that announces the addresses with VRRP version 2, and
 	// OutdatedAt when it last did. It takes no notice of this node, nor this node of it.
 	Outdated   netip.Addr `json:"outdated,omitzero"`

@@ -349,6 +349,9 @@ func (r *runner) publish(was Phase, e Event, failed error) {
 		r.status.Holder = r.set.Source
 	}
 	changed := was != r.state.Phase
+	if e.Kind == Received && was == Active && !changed {
+		r.status.Contests++
+	}
 	if changed {
 		r.status.Phase, r.status.Since = r.state.Phase, time.Now()
 	}

@@ -3,31 +3,42 @@ package virtualip
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"net/netip"
 	"os"
+	"slices"
+	"sync"
 	"time"
 
 	"appliance/lb/vip"
 	"appliance/raft/hook"
+	"appliance/raft/model"
 	"appliance/raft/sleep"
 	"appliance/raft/state"
 )
 
 // Clouds deliver packets by their own tables: they have no multicast, and take no notice of
-// ARP. If a master has the program hookFile, it sends its adverts to the other masters by
-// unicast, too, and runs the program when it becomes the holder:
+// ARP. If a node has the program hookFile, it sends its adverts to the other candidates by
+// unicast, too, and runs the program while it is the holder:
 //
 //	/etc/appliance/vip-hook take ADDRESS INTERFACE
 //
-// The program has the cloud deliver packets for ADDRESS to INTERFACE of this machine. With
-// an exit code other than 0 it is run again after hookRetry, as long as this node is the
-// holder.
-const (
+// The program has the cloud deliver packets for ADDRESS to INTERFACE of this machine. It
+// takes the place of announcements by ARP, and is repeated like them.
+var (
 	hookFile  = "/etc/appliance/vip-hook"
-	hookTime  = time.Minute // for one run
-	hookRetry = 2 * time.Second
-	hookPoll  = 50 * time.Millisecond // how soon it notices that this node is the holder
+	hookEvery = time.Minute // a second holder may end before this node hears of it
+)
+
+const (
+	hookTime  = time.Minute           // for one run
+	hookRetry = 2 * time.Second       // the least pause between two runs of one holder
+	hookPoll  = 50 * time.Millisecond // how soon it notices a change of the holder
+	hookPart  = "hook of the virtual address"
+	// maxStandbys limits the agents that are candidates in a cloud: each gets a packet of its
+	// own for every advert.
+	maxStandbys = 8
 )
 
 func hasHook() bool {
@@ -35,36 +46,88 @@ func hasHook() bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// peers returns the addresses of the other masters that may hold the VIP.
-func (c *Candidate) peers() (out []netip.Addr) {
-	for n := range state.Masters(c.Store.Snapshot()) {
-		if n.ID == c.Node.ID || !n.Ingress {
-			continue
+// candidates returns the nodes that may hold the VIP in a cloud.
+func (c *Candidate) candidates() (out []*model.Node) {
+	agents := 0
+	for n := range state.Nodes.All(c.Store.Snapshot()) {
+		switch {
+		case !n.Ingress || n.Status == model.NodeLeft:
+		case n.Role == model.RoleMaster:
+			out = append(out, n)
+		case n.Status == model.NodeReady && agents < maxStandbys:
+			out, agents = append(out, n), agents+1
 		}
-		if addr, err := netip.ParseAddr(n.Addr); err == nil {
+	}
+	return out
+}
+
+// peers returns the addresses of the other candidates.
+func (c *Candidate) peers() (out []netip.Addr) {
+	for _, n := range c.candidates() {
+		if addr, err := netip.ParseAddr(n.Addr); err == nil && n.ID != c.Node.ID {
 			out = append(out, addr)
 		}
 	}
 	return out
 }
 
-// runHook runs the hook each time that this node becomes the holder, until ctx ends.
-func (c *Candidate) runHook(ctx context.Context, r *router) {
-	const part = "hook of the virtual address"
-	for done := (time.Time{}); ctx.Err() == nil; sleep.For(ctx, hookPoll) {
-		st := r.Status()
-		if st.Phase != vip.Active || st.Since.Equal(done) {
-			continue
-		}
+// checkCloud returns an error if this node would get no adverts without multicast.
+func (c *Candidate) checkCloud(p priorities) error {
+	if p == standbys && !slices.ContainsFunc(c.candidates(), func(n *model.Node) bool { return n.ID == c.Node.ID }) {
+		return fmt.Errorf("it is not among the %d agents that get adverts", maxStandbys)
+	}
+	return nil
+}
+
+// run takes part in the election like r.Run, and runs the hook while this node is the holder.
+func (c *Candidate) run(ctx context.Context, r *router) error {
+	var hooks sync.WaitGroup
+	defer hooks.Wait()
+	running, end := context.WithCancel(ctx)
+	defer end()
+	if r.Peers != nil {
+		hooks.Go(func() {
+			for ; running.Err() == nil; sleep.For(running, hookPoll) {
+				if st := r.Status(); st.Phase == vip.Active {
+					c.hold(running, r, st.Since)
+				}
+			}
+		})
+	}
+	return r.Run(ctx)
+}
+
+// hold repeats the hook until the phase ends that began at since. Then it kills a run that
+// has not ended, which could undo that of the next holder.
+func (c *Candidate) hold(ctx context.Context, r *router, since time.Time) {
+	var runs sync.WaitGroup
+	defer runs.Wait()
+	ctx, lost := context.WithCancel(ctx)
+	defer lost()
+	runs.Go(func() { c.repeatHook(ctx, r) })
+	for ctx.Err() == nil && r.Status().Since.Equal(since) {
+		sleep.For(ctx, hookPoll)
+	}
+}
+
+// repeatHook runs the hook at once, after a failure, after another node has held the VIP,
+// too, and every hookEvery, until ctx ends.
+func (c *Candidate) repeatHook(ctx context.Context, r *router) {
+	defer c.Report(hookPart, "", "")
+	for ctx.Err() == nil {
+		contests := r.Status().Contests
 		try, cancel := context.WithTimeout(ctx, hookTime)
 		err := hook.Run(try, hookFile, "take", r.addr.String(), r.Interface)
 		cancel()
-		if err == nil {
-			done = st.Since
-			c.Report(part, "", "")
-			continue
+		why, next := "", time.Now().Add(hookEvery)
+		if err != nil && ctx.Err() == nil {
+			why = err.Error()
 		}
-		c.Report(part, err.Error(), "run it by hand to see why; visitors may not reach the address until it succeeds")
+		c.Report(hookPart, why, "run it by hand to see why; visitors may not reach the address until it succeeds")
 		sleep.For(ctx, hookRetry)
+		for err == nil && ctx.Err() == nil && r.Status().Contests == contests && time.Now().Before(next) {
+			sleep.For(ctx, hookPoll)
+		}
+		sleep.For(ctx, 2*hookPoll) // a second holder kills its run meanwhile
 	}
 }

@@ -149,6 +149,9 @@ func (c *Candidate) router(address string, p priorities) (*router, error) {
 		Health: c.healthy, Gone: c.gone, Log: c.Log,
 	}}
 	if hasHook() {
+		if err := c.checkCloud(p); err != nil {
+			return nil, err
+		}
 		r.Peers = c.peers
 	}
 	return r, nil
@@ -265,9 +268,6 @@ func (c *Candidate) electFor(ctx context.Context, now *state.Snapshot) {
 	})
 	err := c.follow(address)
 	if r := c.own.Load(); err == nil && r != nil {
-		if r.Peers != nil {
-			watch.Go(func() { c.runHook(term, r) })
-		}
 		if c.Continues {
 			r.Previous = vip.Backup
 			if c.held == address {
@@ -275,7 +275,7 @@ func (c *Candidate) electFor(ctx context.Context, now *state.Snapshot) {
 			}
 			c.Continues = false
 		}
-		err = r.Run(term)
+		err = c.run(term, r)
 	} else if err == nil {
 		<-term.Done()
 	}
@@ -446,7 +446,7 @@ func (c *Candidate) replaceMasters(ctx context.Context) {
 	defer cancel()
 	ended := make(chan error, 1)
 	go func() {
-		err := r.Run(ctx)
+		err := c.run(ctx, r)
 		last, cancel := context.WithTimeout(node, standbyLinger)
 		defer cancel()
 		ended <- errors.Join(err, r.Linger(last))

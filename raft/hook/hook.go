@@ -21,14 +21,16 @@ import (
 const maxError = 400
 
 // Run runs a program as the node's user, without a shell and with PATH as its only
-// variable, until it or ctx ends. If it fails, the error has the last line of its error
-// output.
+// variable, until it or ctx ends, which kills the programs that it has started, too. If it
+// fails, the error has the last line of its error output.
 func Run(ctx context.Context, program string, args ...string) error {
 	if err := Check(program); err != nil {
 		return err
 	}
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir, cmd.Env, cmd.WaitDelay = "/", []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}, time.Second
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	var out tail
 	cmd.Stderr = &out
 	err := cmd.Start()
