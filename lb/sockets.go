@@ -42,7 +42,7 @@ func (s *Sockets) Listen(addr string) (net.Listener, error) {
 	return p, nil
 }
 
-// ListenUDP returns a socket for the datagrams of an IPv4 address such as ":53".
+// ListenUDP returns a socket for the datagrams of an address such as ":53".
 func (s *Sockets) ListenUDP(addr string) (*net.UDPConn, error) {
 	f, name, err := s.take("udp", addr)
 	if err != nil {
@@ -53,7 +53,7 @@ func (s *Sockets) ListenUDP(addr string) (*net.UDPConn, error) {
 		c, err = net.FilePacketConn(f)
 		f.Close()
 	} else {
-		c, err = net.ListenPacket("udp4", addr)
+		c, err = net.ListenPacket("udp", addr)
 	}
 	if err != nil {
 		return nil, err

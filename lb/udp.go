@@ -29,7 +29,7 @@ const (
 // client go to the same backend as long as that accepts new requests.
 type UDPServer struct {
 	Proxy   *Proxy
-	Conn    *net.UDPConn // of IPv4, closed by Run
+	Conn    *net.UDPConn // closed by Run
 	Service string
 	Idle    time.Duration // 0 is udpIdle
 
@@ -42,7 +42,7 @@ type UDPServer struct {
 // another.
 type udpClient struct {
 	addr  netip.AddrPort
-	local [4]byte
+	local netip.Addr
 }
 
 type udpSession struct {
@@ -62,7 +62,7 @@ func (s *UDPServer) Run(ctx context.Context) error {
 		return err
 	}
 	var serr error
-	if err := raw.Control(func(fd uintptr) { serr = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_PKTINFO, 1) }); err != nil || serr != nil {
+	if err := raw.Control(func(fd uintptr) { serr = wantLocalAddr(int(fd)) }); err != nil || serr != nil {
 		return errors.Join(err, serr)
 	}
 	s.sessions = map[udpClient]*udpSession{}
@@ -182,22 +182,37 @@ func readReady(raw interface {
 	return errors.Join(err, rerr)
 }
 
-// localAddr returns the address that a datagram was sent to (ip(7),
-// IP_PKTINFO).
-func localAddr(oob []byte) (addr [4]byte) {
-	list, err := unix.ParseSocketControlMessage(oob)
-	if err != nil {
-		return addr
+// wantLocalAddr has the kernel tell to which address each datagram was sent. A socket of IPv6
+// also tells that for datagrams of IPv4.
+func wantLocalAddr(fd int) error {
+	if family, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN); family == unix.AF_INET6 {
+		return unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1)
 	}
+	return unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_PKTINFO, 1)
+}
+
+// localAddr returns the address that a datagram was sent to (IP_PKTINFO in ip(7), RFC 3542
+// section 6), the zero Addr if it is not known.
+func localAddr(oob []byte) netip.Addr {
+	list, _ := unix.ParseSocketControlMessage(oob) // none after an error
 	for _, m := range list {
-		if m.Header.Level == unix.IPPROTO_IP && m.Header.Type == unix.IP_PKTINFO && len(m.Data) >= unix.SizeofInet4Pktinfo {
-			copy(addr[:], m.Data[8:12]) // after the interface index and ipi_spec_dst
+		switch h := m.Header; {
+		case h.Level == unix.IPPROTO_IP && h.Type == unix.IP_PKTINFO && len(m.Data) >= unix.SizeofInet4Pktinfo:
+			return netip.AddrFrom4([4]byte(m.Data[8:])) // after the interface index and ipi_spec_dst
+		case h.Level == unix.IPPROTO_IPV6 && h.Type == unix.IPV6_PKTINFO && len(m.Data) >= unix.SizeofInet6Pktinfo:
+			return netip.AddrFrom16([16]byte(m.Data)).Unmap()
 		}
 	}
-	return addr
+	return netip.Addr{}
 }
 
 // localInfo is the control message that sets the source address of a datagram.
-func localInfo(addr [4]byte) []byte {
-	return unix.PktInfo4(&unix.Inet4Pktinfo{Spec_dst: addr})
+func localInfo(addr netip.Addr) []byte {
+	switch {
+	case addr.Is4():
+		return unix.PktInfo4(&unix.Inet4Pktinfo{Spec_dst: addr.As4()})
+	case addr.Is6():
+		return unix.PktInfo6(&unix.Inet6Pktinfo{Addr: addr.As16()})
+	}
+	return nil
 }

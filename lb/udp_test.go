@@ -30,7 +30,7 @@ func TestUDPService(t *testing.T) {
 	in := startIngress(t, Server{})
 	backends := []Backend{{ID: "one", Addr: one.LocalAddr().String()}, {ID: "two", Addr: two.LocalAddr().String()}}
 	in.route(t, Options{}, backends...)
-	l, err := net.ListenUDP("udp4", nil)
+	l, err := new(Sockets).ListenUDP(":0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +62,7 @@ func TestUDPService(t *testing.T) {
 	}
 	client := func(to net.IP) *net.UDPConn {
 		t.Helper()
-		c, err := net.DialUDP("udp4", nil, &net.UDPAddr{IP: to, Port: port})
+		c, err := net.DialUDP("udp", nil, &net.UDPAddr{IP: to, Port: port})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -85,6 +85,7 @@ func TestUDPService(t *testing.T) {
 	if len(seen) != 2 {
 		t.Errorf("new clients reached only %v", seen)
 	}
+	ask(client(net.IPv6loopback), "x")
 	big := make([]byte, 60000)
 	if got := ask(a, string(big)); len(got) != len(big)+1 {
 		t.Errorf("a large datagram came back with %d bytes", len(got))

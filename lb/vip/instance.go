@@ -50,8 +50,8 @@ type Instance struct {
 	// tens of milliseconds. It is called when the holder is silent for more than Every. If
 	// the answer is not known, or Gone is nil, only the silence counts.
 	Gone func(ctx context.Context, holder netip.Addr) (gone, known bool)
-	// Peers returns nodes that get each advert by unicast, too, for IPv4 networks without
-	// multicast. May be nil.
+	// Peers returns nodes that get each advert by unicast, too, for networks without
+	// multicast. May be nil. It has no effect for addresses of IPv6.
 	Peers func() []netip.Addr
 	// Previous is the phase of another process of this machine, Active or Backup. The next
 	// Run continues in its place, so that no connection to the addresses is cut.

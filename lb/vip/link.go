@@ -27,6 +27,7 @@ func putAddress(link netlink.Link, p netip.Prefix, life time.Duration) error {
 	a.PreferedLft = a.ValidLft
 	if p.Addr().Is6() {
 		a.Flags = unix.IFA_F_NODAD // duplicate address detection would delay the takeover
+		a.PreferedLft = 0          // else it may be the source of this machine's connections, which a move would cut
 	}
 	if err := netlink.AddrReplace(link, a); err != nil {
 		return fmt.Errorf("add %v to %s: %w", p, link.Attrs().Name, err)

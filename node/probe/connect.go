@@ -3,6 +3,7 @@ package probe
 import (
 	"context"
 	"errors"
+	"net"
 	"net/netip"
 	"time"
 
@@ -73,7 +74,15 @@ func dial(addr netip.Addr, port int) (fd int, err error) {
 	if addr.Is4() {
 		to.(*unix.SockaddrInet4).Addr = addr.As4()
 	} else {
-		family, to = unix.AF_INET6, &unix.SockaddrInet6{Port: port, Addr: addr.As16()}
+		six := &unix.SockaddrInet6{Port: port, Addr: addr.As16()}
+		if addr.Zone() != "" {
+			link, err := net.InterfaceByName(addr.Zone())
+			if err != nil {
+				return -1, err
+			}
+			six.ZoneId = uint32(link.Index)
+		}
+		family, to = unix.AF_INET6, six
 	}
 	if fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0); err != nil {
 		return -1, err

@@ -72,7 +72,12 @@ func (c *Candidate) peers() (out []netip.Addr) {
 }
 
 // checkCloud returns an error if this node would get no adverts without multicast.
-func (c *Candidate) checkCloud(p priorities) error {
+func (c *Candidate) checkCloud(addr netip.Addr, p priorities) error {
+	if addr.Is6() {
+		return model.Errorf(model.CodeInvalid, "the virtual address %s cannot be moved by the hook %s", addr, hookFile).
+			Because("for an IPv6 address the masters need multicast; without it each would hold the address").
+			Try("choose an IPv4 address with --vip, or remove the hook if the network has multicast")
+	}
 	if p == standbys && !slices.ContainsFunc(c.candidates(), func(n *model.Node) bool { return n.ID == c.Node.ID }) {
 		return fmt.Errorf("it is not among the %d agents that get adverts", maxStandbys)
 	}

@@ -216,3 +216,10 @@ func TestCandidatesOfACloudKnowEachOther(t *testing.T) {
 		t.Errorf("adverts go to %v", peers)
 	}
 }
+
+// Without multicast every master would hold it.
+func TestCloudRefusesIPv6(t *testing.T) {
+	if err := newNode(t, model.RoleMaster, vip4, logged).Check(vip6); model.CodeOf(err) != model.CodeInvalid {
+		t.Errorf("got %v", err)
+	}
+}

@@ -146,10 +146,11 @@ func (c *Candidate) router(address string, p priorities) (*router, error) {
 	r := &router{addr: addr, Instance: &vip.Instance{
 		Name: addr.String(), Interface: link, VRID: vrid, Priority: p.least + own[len(own)-1]%p.spread, NoPreempt: true,
 		Interval: interval, Every: every, Addresses: []netip.Prefix{prefix},
-		Health: c.healthy, Gone: c.gone, Log: c.Log,
+		Health: c.healthy, Log: c.Log,
+		Gone: func(ctx context.Context, holder netip.Addr) (gone, known bool) { return c.gone(ctx, holder, link) },
 	}}
 	if hasHook() {
-		if err := c.checkCloud(p); err != nil {
+		if err := c.checkCloud(addr, p); err != nil {
 			return nil, err
 		}
 		r.Peers = c.peers
@@ -174,9 +175,24 @@ func (c *Candidate) healthy() bool {
 	return c.Serves() && (self == nil || !self.Drain && self.Status != model.NodeLeft)
 }
 
-// gone reports whether the holder of the VIP has ended. It knows only nodes of this
-// cluster: another holder may have no open port.
-func (c *Candidate) gone(ctx context.Context, holder netip.Addr) (gone, known bool) {
+// gone reports whether the holder of the VIP has ended, which sends adverts from an address
+// at link.
+func (c *Candidate) gone(ctx context.Context, holder netip.Addr, link string) (gone, known bool) {
+	if !holder.Is6() {
+		return c.nodeGone(ctx, holder)
+	}
+	// The node in the state may be an earlier holder, and at its link-local address the sender
+	// has one port only, whose queue may be full. So both must be gone.
+	var recorded sync.WaitGroup
+	var agrees bool
+	recorded.Go(func() { agrees, _ = c.nodeGone(ctx, holder) })
+	gone, known = probe.Gone(ctx, holder.WithZone(link), webPort)
+	recorded.Wait()
+	return gone && agrees, known && (!gone || agrees)
+}
+
+// nodeGone knows only nodes of this cluster: another holder may have no open port.
+func (c *Candidate) nodeGone(ctx context.Context, holder netip.Addr) (gone, known bool) {
 	n := c.nodeWith(holder)
 	if n == nil {
 		return false, false

@@ -1,8 +1,16 @@
 package virtualip
 
 import (
+	"net"
 	"net/netip"
+	"sync"
 	"testing"
+	"time"
+
+	"appliance/lb"
+	"appliance/raft/command"
+	"appliance/raft/command/commandtest"
+	"appliance/raft/model"
 )
 
 func TestAddressOutsideTheNetworksNeedsACloud(t *testing.T) {
@@ -17,4 +25,81 @@ func TestAddressOutsideTheNetworksNeedsACloud(t *testing.T) {
 			t.Errorf("%+v: %v, %v", c, got, ok)
 		}
 	}
+}
+
+// Adverts for an address of IPv6 come from a link-local one, which the state does not have.
+// The holder that it has may be an earlier one.
+func TestSenderOfIPv6AdvertsIsAsked(t *testing.T) {
+	n := newNode(t, model.RoleMaster, vip6, "")
+	n.cluster.Must(&command.SetVIPHolder{Node: "other", At: commandtest.Start})
+	gone := func() bool {
+		gone, known := n.own.Load().Gone(t.Context(), netip.MustParseAddr("fe80::2"))
+		return gone && known
+	}
+	for network, who := range map[string]string{"tcp6": "the sender", "tcp4": "the node in the state"} {
+		port, err := net.Listen(network, ":80")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if gone() {
+			t.Errorf("the holder is gone although %s lives", who)
+		}
+		port.Close()
+	}
+	if !gone() {
+		t.Error("a holder without open ports is not gone")
+	}
+}
+
+// Connections from it would break when it moves.
+func TestIPv6AddressIsNoSource(t *testing.T) {
+	n := newNode(t, model.RoleMaster, vip6, "").start()
+	n.until("it holds the address", func() bool { return n.Holds(0) })
+	c, err := net.Dial("udp6", "[fd77::101]:53") // more like the VIP than like the node's own
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if from := c.LocalAddr().(*net.UDPAddr).IP.String(); from != "fd77::1" {
+		t.Errorf("it sends from %s", from)
+	}
+}
+
+// Visitors accept replies only from the address that they write to.
+func TestDatagramsToIPv6Address(t *testing.T) {
+	n := newNode(t, model.RoleMaster, vip6, "").start()
+	n.until("it holds the address", func() bool { return n.Holds(0) })
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	app, err := net.ListenPacket("udp", ownAddr+":0")
+	must(err)
+	defer app.Close()
+	table, err := lb.NewTable(nil, []lb.Service{{Name: "app", Backends: []lb.Backend{{ID: "a", Addr: app.LocalAddr().String()}}}})
+	must(err)
+	proxy := lb.New(lb.Config{Log: n.Log})
+	proxy.Swap(table)
+	port, err := new(lb.Sockets).ListenUDP(":53")
+	must(err)
+	var parts sync.WaitGroup
+	t.Cleanup(parts.Wait)
+	parts.Go(func() { _ = (&lb.UDPServer{Proxy: proxy, Conn: port, Service: "app"}).Run(t.Context()) })
+	parts.Go(func() {
+		b := make([]byte, 1)
+		for _, from, err := app.ReadFrom(b); err == nil; _, from, err = app.ReadFrom(b) {
+			_, _ = app.WriteTo(b, from)
+		}
+	})
+	visitor, err := net.DialUDP("udp6", &net.UDPAddr{IP: net.ParseIP("fd77::1")}, &net.UDPAddr{IP: net.ParseIP(vip6), Port: 53})
+	must(err)
+	defer visitor.Close()
+	n.until("a reply", func() bool {
+		_, _ = visitor.Write([]byte("x"))
+		_ = visitor.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
+		_, err := visitor.Read(make([]byte, 1))
+		return err == nil
+	})
 }
