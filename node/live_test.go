@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"appliance/lb"
 	"appliance/node/api"
 	"appliance/node/config"
 	"appliance/node/health"
@@ -56,7 +57,11 @@ func liveConfig(t *testing.T, name string, role model.Role) config.Config {
 // found founds a cluster with one master.
 func found(t *testing.T) *live {
 	t.Helper()
-	c := liveConfig(t, "mm1", model.RoleMaster)
+	return foundWith(t, liveConfig(t, "mm1", model.RoleMaster))
+}
+
+func foundWith(t *testing.T, c config.Config) *live {
+	t.Helper()
 	f, err := trust.Init(c, founding)
 	if err != nil {
 		t.Fatal(err)
@@ -92,7 +97,9 @@ func start(t *testing.T, c config.Config) *live {
 	l := &live{t: t}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	n := &Node{cfg: c, version: "v1", log: log, done: l.ctx.Done(), watchdogs: health.NewWatchdogs(log), started: time.Now(),
+		inherited: make(chan struct{}), sockets: new(lb.Sockets),
 		blobs: new(peer.Service)} // only one node of a machine can open its registry
+	close(n.inherited)
 	l.Node = n
 	for _, open := range []func(context.Context) error{n.openData, n.openIdentity, n.openCore, n.openGeneration, n.openLevels, n.openHashes, n.openGossip,
 		n.openWatchdogs, n.openCatalog, n.openVolumes, n.openCertificates, n.openIngress, n.openLeader, n.openAPI} {
