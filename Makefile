@@ -133,8 +133,9 @@ bench-volumes: test-deps ## compare volumes with a directory, and those with cop
 	$(ROOT) env "PATH=$$PATH" go test ./nfs/mount -run '^$$' -bench 'Volume|Copies' -benchtime 1x -timeout 30m
 	@dir=$$(mktemp -d) && gcc -O2 -Wall -o $$dir/floor nfs/mount/testdata/floor.c && (cd $$dir && $(ROOT) ./floor); code=$$?; $(ROOT) rm -rf $$dir; exit $$code
 
-bench-vip: ## compare how long the virtual address is away with keepalived, and count moves under full load (root; VIP_FOR=1h)
-	$(ROOT) env "PATH=$$PATH" "VIP_FOR=$(VIP_FOR)" go test ./lb/vip -run '^$$' -bench . -benchtime 1x -timeout 3h
+# With CI=true a benchmark that cannot run fails, and is not skipped.
+bench-vip: test-deps ## compare losses, planned moves and false takeovers of the virtual address with keepalived; fails if a target is missed (root; VIP_FOR=1h)
+	$(ROOT) env CI=true "PATH=$$PATH" "VIP_FOR=$(VIP_FOR)" go test ./lb/vip -run '^$$' -bench . -benchtime 1x -timeout 3h
 
 VM_DEPS := qemu-system-x86 qemu-utils debootstrap e2fsprogs openssh-client iproute2
 

@@ -37,6 +37,8 @@ func TestMain(m *testing.M) {
 		runProbe()
 	case "visit":
 		runVisits()
+	case "echo":
+		echo()
 	default:
 		os.Exit(m.Run())
 	}
@@ -95,7 +97,7 @@ func (c *nodeConfig) UnmarshalJSON(b []byte) error {
 		Addresses: []netip.Prefix{netip.MustParsePrefix(w.Addr)},
 	}
 	if w.Asks {
-		c.Instance.Interval, c.Instance.Every, c.Instance.Gone = 200*time.Millisecond, 40*time.Millisecond, gone
+		c.Instance.Interval, c.Instance.Every, c.Instance.Gone = 200*time.Millisecond, 50*time.Millisecond, gone
 	}
 	if w.Peer != "" {
 		c.Instance.Peers = func() []netip.Addr { return []netip.Addr{netip.MustParseAddr(w.Peer)} }

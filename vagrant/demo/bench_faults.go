@@ -1,6 +1,7 @@
 package demo
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -147,7 +148,7 @@ func (b *Bench) vips(ctx context.Context) error {
 		}
 		crashed = append(crashed, gap)
 	}
-	failed := 0
+	var all Report
 	var serving []time.Duration
 	for try := 0; len(planned) < benchVIPs && try < 3*benchVIPs; try++ {
 		load, err := b.s.StartLoad(ctx, b.s.vip(), "app-"+envTest)
@@ -161,7 +162,8 @@ func (b *Bench) vips(ctx context.Context) error {
 			}
 			return b.s.lab.Stop(ctx, holder)
 		})
-		lost := load.Stop().Failed
+		r := load.Stop()
+		all.Requests, all.Failed, all.FirstError = all.Requests+r.Requests, all.Failed+r.Failed, cmp.Or(all.FirstError, r.FirstError)
 		if err != nil {
 			return err
 		}
@@ -169,11 +171,15 @@ func (b *Bench) vips(ctx context.Context) error {
 			serving = append(serving, gap)
 			continue
 		}
-		planned, failed = append(planned, gap), failed+lost
+		planned = append(planned, gap)
 	}
-	b.less("VIP: holder crashes", "s", quantile(crashed, 1), 1.0, 0.15, fmt.Sprintf("the worst of %d, as a visitor sees it", len(crashed)))
+	note := fmt.Sprintf("of %d requests in %d stops", all.Requests, len(planned)+len(serving))
+	if all.Failed > 0 {
+		note += "; first: " + all.FirstError
+	}
+	b.less("VIP: holder crashes", "s", quantile(crashed, 1), 0.15, 0.15, fmt.Sprintf("the worst of %d, as a visitor sees it", len(crashed)))
 	b.less("VIP: holder stopped gracefully", "s", quantile(planned, 1), 0.2, 0.2, fmt.Sprintf("the worst of %d", len(planned)))
-	b.info("VIP: failed requests while holders were stopped", "requests", float64(failed), "the goal is 0")
+	b.less("VIP: failed requests while holders were stopped", "requests", float64(all.Failed), 0, 0, note)
 	if len(serving) > 0 {
 		b.info("VIP: stopped holder also served the app's volume", "s", quantile(serving, 1), "pages that need the volume wait until the machine is started again")
 	}
