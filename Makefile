@@ -4,7 +4,7 @@
 VERSION  ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 STATIC   := CGO_ENABLED=0 go build -trimpath -ldflags '-s -w -X main.version=$(VERSION)'
 PACKAGES ?= ./...
-BINARIES := APPLIANCE_BINARY=$(CURDIR)/bin/appliance NOTEJAM_BINARY=$(CURDIR)/bin/notejam
+BINARIES := APPLIANCE_BINARY=$(CURDIR)/bin/appliance NOTEJAM_BINARY=$(CURDIR)/bin/notejam BUSY_BINARY=$(CURDIR)/bin/busy
 FUZZTIME ?= 5s
 SEEDS    ?= 50
 SEED     ?= 1
@@ -17,7 +17,7 @@ BENCH_DEPS := $(if $(shell command -v npm),,npm) php-cli
 TEST_TOOLS := github.com/versity/versitygw/cmd/versitygw@v1.8.0
 TOOLS      := $(CURDIR)/bin/tools
 
-.PHONY: help deps test-deps build build-skewed quick test e2e labs vet fmt lint fuzz sim simulated chaos chaos-volumes chaos-long vm-binaries vm-test bench bench-kernel bench-start bench-proxy bench-vip bench-volumes demo demo-down clean
+.PHONY: help deps test-deps build build-skewed quick test e2e labs vet fmt lint fuzz sim simulated chaos chaos-volumes chaos-vip chaos-long vm-binaries vm-test bench bench-kernel bench-start bench-proxy bench-vip bench-volumes demo demo-down clean
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -39,11 +39,11 @@ test-deps: deps
 	$(call install,$(TEST_DEPS))
 	GOFLAGS= GOBIN=$(TOOLS) go install $(TEST_TOOLS)
 
-build: deps ## build bin/appliance (static, with runc) and bin/notejam; after it, a plain `go build` includes runc, too
+build: deps ## build bin/appliance (static, with runc) and the apps of the lab; after it, a plain `go build` includes runc, too
 	@mkdir -p bin
 	go run ./sched/runtime/containerd/runc/build
 	$(STATIC) -o bin/appliance ./cmd/appliance
-	$(STATIC) -o bin/notejam ./cmd/notejam
+	$(STATIC) -o bin/ ./cmd/notejam ./cmd/busy
 
 SKEWED := CGO_ENABLED=0 go run ./vagrant/skew -trimpath -ldflags '-s -w -X main.version=$(VERSION)' -tags skewed -o bin/appliance-skewed ./cmd/appliance
 
@@ -111,6 +111,10 @@ chaos: build ## break a lab on purpose in every way of the short set and check w
 # One round of the scenario has four losses, and counts as 16 s.
 chaos-volumes: build ## lose the master of volumes 100 times under load, and print lost writes and stalls (root; about 12 minutes)
 	$(ROOT) bin/appliance chaos run volume-lost --for 400s --seed $(SEED)
+
+# Not in the short set: they measure tenths of a second, so the machine must have nothing else to do.
+chaos-vip: build ## move the virtual address ten times and lose its holder ten times, under mixed load (root, 3 minutes)
+	$(ROOT) bin/appliance chaos run vip-moves vip-lost --seed $(SEED)
 
 chaos-long: build-skewed ## an hour of all scenarios in random orders from SEED, with a look at growth (root; LONG=1h)
 	$(ROOT) bin/appliance-skewed chaos run all --for $(LONG) --seed $(SEED)

@@ -465,7 +465,7 @@ func TestScenarios(t *testing.T) {
 			if e.at+e.step.For > sc.Length {
 				t.Errorf("%s: %s ends after the scenario", sc.Name, e.step.Do)
 			}
-			if e.step.Do == restart || e.step.Do == wipe || e.step.Do == rotate || e.step.Do == move {
+			if slices.Contains(actions, e.step.Do) {
 				continue
 			}
 			spec := e.step.Spec

@@ -17,7 +17,8 @@
 //   - for some faults: a leader with a slow, full or hung disk hands over within 5 s
 //     and becomes a follower; 'appliance net' and 'appliance doctor' show one-way
 //     links and wrong clocks; machines that are only overloaded keep their tasks and
-//     answer.
+//     answer; visitors notice no planned move of the virtual IP address, and one short
+//     gap when its holder is lost.
 //
 // Every scenario also has three clients that write numbered records to volumes, each
 // with fsync. Before it the volumes move to the leader or to the holder of the virtual
@@ -39,7 +40,7 @@
 //     the machines' logs ('appliance lab logs'; --keep keeps the lab).
 //   - The seed determines the random choices of a run, but not its timing.
 //   - Requests that fail while a fault is in force are counted, but are no
-//     violations. Lost acknowledged writes are.
+//     violations, except in vip-moves and vip-lost. Lost acknowledged writes are.
 //   - Clients of a node's unix socket run on the host and reach the node also when
 //     its machine is partitioned.
 //   - Two machines that answer at the virtual IP address are a violation if they do

@@ -3,6 +3,7 @@ package chaos
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -23,6 +24,8 @@ type ScenarioReport struct {
 	Clients  []ClientStats `json:"clients"`
 	// Handovers are the reactions of leaders to disk faults.
 	Handovers []Handover `json:"handovers,omitempty"`
+	// Gaps are the times in which new connections to the virtual IP address failed, one for each loss of its holder.
+	Gaps []time.Duration `json:"gaps_ns,omitempty"`
 }
 
 // runScenario runs one scenario, ends its faults, waits for the recovery and checks the
@@ -37,6 +40,15 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		defer r.watchOverload(ctx)()
 	}
 	verifyVolumes := r.watchVolumes(ctx, sc)
+	var mixed *visitors
+	if sc.only(move) || sc.only(losses...) {
+		var err error
+		if mixed, err = r.startVisitors(ctx, sc, length); err != nil {
+			return err
+		}
+		defer mixed.stop()
+	}
+	var done []span // steps
 	p := ScenarioReport{Scenario: sc.Name}
 	before := r.hits()
 	began := time.Now()
@@ -45,12 +57,19 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 	var group sync.WaitGroup
 	defer group.Wait()
 	handovers := make(chan Handover, len(events))
-	old := "" // the last leader with a disk fault
+	old := ""      // the last leader with a disk fault
+	start := began // of the timetable
 	for _, e := range events {
-		sleep.For(ctx, time.Until(began.Add(e.at)))
+		sleep.For(ctx, time.Until(start.Add(e.at)))
+		if mixed != nil { // on a slow host all steps are carried out, too, and keep their distance
+			_ = retry(ctx, settleTime, func(ctx context.Context) error { _, err := r.spareHolder(ctx); return err }) // or the step is refused
+			start = time.Now().Add(-e.at)
+			ends = start.Add(length)
+		}
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
+		at := time.Now()
 		a, err := r.retryStep(ctx, e.step)
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -63,6 +82,10 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 				ends = a.Until
 			}
 			r.logf("   %s", a.Title)
+			done = append(done, span{what: a.Title, began: at, ended: time.Now()})
+			if e.step.Do == unplug {
+				group.Go(func() { sleep.For(ctx, e.step.For); _ = r.lab.Link(a.Machines[0], true) }) // or heal does it
+			}
 			if e.step.Yields {
 				old = a.Machines[0]
 				group.Go(func() { handovers <- r.watchHandover(ctx, a) })
@@ -74,7 +97,7 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 			p.Refused++
 			r.logf("   refused: %s %s: %v", e.step.Do, e.step.On, err)
 		}
-		if err == nil && (e.step.Do == PowerOff || e.step.Do == wipe || e.step.Do == restart || e.step.Do == rotate || e.step.Do == move) {
+		if err == nil && (e.step.Do == PowerOff || slices.Contains(actions, e.step.Do)) {
 			p.Effect++
 		}
 	}
@@ -88,6 +111,9 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 	r.awaitRotation(ctx)
 	p.Settled, p.Took = time.Since(healed), time.Since(began)
 	group.Wait()
+	if mixed != nil {
+		mixed.stop()
+	}
 	if ctx.Err() != nil {
 		return ctx.Err() // writes that an interrupted run cannot read back are not lost
 	}
@@ -105,7 +131,9 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		r.calm = time.Since(r.began)
 	}
 	p.Clients = r.load.stats.swap()
-	r.checkVisitors(sc, p.Clients)
+	if mixed != nil {
+		mixed.check(r.results, sc, done, &p)
+	}
 	r.report.Scenarios = append(r.report.Scenarios, p)
 	r.logf("   %d faults; recovered %.1f s after they ended; %d violations so far", p.Faults, p.Settled.Seconds(), r.results.violations())
 	return nil
@@ -139,6 +167,8 @@ func (r *run) runStep(ctx context.Context, st Step) (Active, error) {
 		return r.rotate(ctx)
 	case move:
 		return r.moveVIP(ctx)
+	case unplug:
+		return r.unplugVIP(ctx)
 	}
 	if st.Replaced {
 		return r.lose(ctx, st)

@@ -6,27 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
-	"strings"
 	"time"
 
 	"appliance/node/api"
-	"appliance/vagrant/chaos/fault"
 )
 
-const (
-	movesRule = "no request fails while the virtual IP address moves as planned"
-	lossRule  = "the loss of its holder keeps visitors from the virtual IP address for a moment only"
+// moveTime limits the time from the request to drain the holder until another machine
+// holds the address.
+const moveTime = 5 * time.Second
 
-	// moveTime limits the time from the request to drain the holder until another machine
-	// holds the address.
-	moveTime = 5 * time.Second
-	// lossTime limits an outage after a loss. It includes the kernel's pause of a second
-	// before it repeats the first packet of a connection.
-	lossTime = 2500 * time.Millisecond
-)
-
-// move drains the holder of the virtual IP address, as before its maintenance, until
+// moveVIP drains the holder of the virtual IP address, as before its maintenance, until
 // another machine has the address.
 func (r *run) moveVIP(ctx context.Context) (a Active, err error) {
 	list, err := r.control.resolve(ctx, [][]string{{"vip"}})
@@ -60,30 +49,22 @@ func (r *run) drain(ctx context.Context, machine string, on bool) error {
 	return err
 }
 
-// only says whether all steps do one thing to the holder of the virtual IP address.
-func (sc Scenario) only(do string) bool {
-	return !slices.ContainsFunc(sc.Steps, func(st Step) bool { return st.Do != do || st.On != "vip" })
+// spareHolder returns the holder of the virtual IP address, or an error if the masters would
+// have no quorum without it.
+func (r *run) spareHolder(ctx context.Context) (string, error) {
+	list, err := r.control.resolve(ctx, [][]string{{"vip"}})
+	if err != nil {
+		return "", err
+	}
+	return list[0][0], r.control.canSpare(ctx, list[0])
 }
 
-// checkVisitors checks what visitors noticed of a scenario that only concerns the virtual
-// IP address.
-func (r *run) checkVisitors(sc Scenario, clients []ClientStats) {
-	moves, losses := sc.only(move), sc.only(fault.Kill)
-	for _, c := range clients {
-		if !strings.HasPrefix(c.Client, "page") && c.Client != "note" {
-			continue
-		}
-		if moves {
-			r.results.check(movesRule, c.Requests)
-			if c.Failed > 0 {
-				r.results.violate(movesRule, "%d of %d requests of client %q: %s", c.Failed, c.Requests, c.Client, c.FirstError)
-			}
-		}
-		if losses && c.Client == "page, new connection" {
-			r.results.check(lossRule, 1)
-			if c.LongestGap > lossTime {
-				r.results.violate(lossRule, "no page for %s: %s", c.LongestGap.Round(time.Millisecond), c.FirstError)
-			}
-		}
+// unplugVIP disconnects the network link of the holder of the virtual IP address. Unlike
+// with a loss of all frames, its kernel knows it.
+func (r *run) unplugVIP(ctx context.Context) (Active, error) {
+	holder, err := r.spareHolder(ctx)
+	if err != nil {
+		return Active{}, err
 	}
+	return Active{Title: unplug + " " + holder, Machines: []string{holder}}, r.lab.Link(holder, false)
 }

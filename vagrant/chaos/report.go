@@ -158,6 +158,9 @@ func (r *Report) Text() string {
 	}
 	w.Flush()
 	for _, p := range r.Scenarios {
+		if len(p.Gaps) > 0 {
+			fmt.Fprintf(&b, "\n%s: after each loss new connections failed for %v (limit %s)", p.Scenario, p.Gaps, maxGap)
+		}
 		for _, h := range p.Handovers {
 			fmt.Fprintf(&b, "\n%s: %s handed over after %s; longest outage of writes through another master %s", p.Scenario, h.From, ms(h.Moved), ms(h.Gap))
 		}

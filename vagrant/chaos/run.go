@@ -172,11 +172,16 @@ func (r *run) deployApp(ctx context.Context) error {
 		return nil
 	}
 	r.logf("building and deploying %s", appName)
-	s, err := demo.New(demo.Options{Dir: r.o.Dir, Name: r.o.Name, ClusterFile: r.o.ClusterFile, Binary: r.o.Binary, App: r.o.App, Out: io.Discard})
+	s, err := r.demo()
 	if err != nil {
 		return err
 	}
 	return s.Prepare(ctx)
+}
+
+// demo returns what deploys apps in the lab.
+func (r *run) demo() (*demo.Demo, error) {
+	return demo.New(demo.Options{Dir: r.o.Dir, Name: r.o.Name, ClusterFile: r.o.ClusterFile, Binary: r.o.Binary, App: r.o.App, Out: io.Discard})
 }
 
 // runScenarios runs the scenarios under load and does the final checks.

@@ -22,7 +22,7 @@ type Scenario struct {
 type Step struct {
 	At    time.Duration // since the start of the scenario
 	Every time.Duration // interval of repetitions; 0: once
-	Do    string        // kind of fault, or restart, wipe, rotate or move
+	Do    string        // kind of fault, or one of actions
 	On    string        // targets as on the command line; also "next", which is each machine in turn, and "nextmaster", each master
 	For   time.Duration
 	Spec  Spec // percent, rate, delay, offset, risk
@@ -41,7 +41,10 @@ const (
 	wipe    = "wipe"    // the machine's disk is lost; it joins again with a token
 	rotate  = "rotate"  // all keys of the cluster are replaced
 	move    = "move"    // the holder of the virtual IP address is drained until another machine has it
+	unplug  = "unplug"  // the network link of that holder is disconnected
 )
+
+var actions = []string{restart, wipe, rotate, move, unplug}
 
 const s = time.Second
 
@@ -58,7 +61,7 @@ var Scenarios = []Scenario{
 		{At: 16 * s, Do: Partition, On: "mm1 / mm2 / mm3", For: 6 * s, Spec: risk}}, false, false},
 	{"vip-isolated", "the holder of the virtual IP address is partitioned from all other machines, but not from clients", 18 * s, []Step{
 		{At: 2 * s, Every: 9 * s, Do: Partition, On: "vip", For: 6 * s}}, false, false},
-	{"vip-moves", "the virtual IP address moves ten times, as before maintenance of its holder", 32 * s, []Step{
+	{"vip-moves", "the virtual IP address moves ten times under mixed load, as before maintenance of its holder", 30 * s, []Step{
 		{At: 1 * s, Every: 3 * s, Do: move, On: "vip"}}, false, true},
 	{"agent-flapping", "an agent is partitioned for 2 s every 4 s", 18 * s, []Step{
 		{At: 1 * s, Every: 4 * s, Do: Partition, On: "ms1", For: 2 * s}}, false, false},
@@ -99,8 +102,11 @@ var Scenarios = []Scenario{
 		{At: 2 * s, Do: rotate},
 		{At: 2500 * time.Millisecond, Every: 7 * s, Do: fault.Kill, On: "leader", For: s},
 		{At: 4 * s, Every: 9 * s, Do: fault.Kill, On: "agent", For: 3 * s}}, false, true},
-	{"vip-killed", "the holder of the virtual IP address is killed ten times", 82 * s, []Step{
-		{At: 2 * s, Every: 8 * s, Do: fault.Kill, On: "vip", For: 2 * s}}, false, true},
+	{"vip-lost", "the holder of the virtual IP address is lost ten times under mixed load: killed, without power, unplugged, or losing all frames", 61 * s, []Step{
+		{At: 2 * s, Every: 24 * s, Do: fault.Kill, On: "vip", For: 2 * s},
+		{At: 8 * s, Every: 24 * s, Do: PowerOff, On: "vip", For: 2 * s},
+		{At: 14 * s, Every: 24 * s, Do: unplug, On: "vip", For: 2 * s},
+		{At: 20 * s, Every: 24 * s, Do: fault.Loss, On: "vip", For: 2 * s, Spec: Spec{Percent: 100}}}, false, true},
 	{"agents-lose-power", "one agent after the other loses power", 40 * s, []Step{
 		{At: 2 * s, Every: 12 * s, Do: PowerOff, On: "agent", For: 6 * s}}, false, true},
 	{"storm", "random machines are killed, paused and partitioned and lose frames, several at once", 50 * s, []Step{

@@ -1,5 +1,5 @@
-// Command busy is the app of TestNobodyIsCut. Its requests take long, and it ends at the stop signal without finishing
-// any, as many programs do.
+// Command busy is the app of the tests and chaos scenarios in which no connection may be cut. Its requests take long, and it
+// ends at the stop signal without finishing any, as many programs do.
 package main
 
 import (
