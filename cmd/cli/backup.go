@@ -87,8 +87,8 @@ func (a *app) backupCreateCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "create REPOSITORY", Short: "Make a backup, and the repository if there is none", Args: cobra.ExactArgs(1),
 		Long: `Make a backup, and the repository if there is none. You choose its password then; use
 at least 8 characters. A backup that was interrupted is continued by the next one. The
-exit code is 1 if a part could not be read, or a command of an app has failed; the backup
-has the others.`,
+exit code is 1 if a part could not be read or is damaged, or a command of an app has
+failed; the backup has the others.`,
 		Example: "  appliance backup create /mnt/backup --keep 30"}
 	request := a.backupFlags(cmd)
 	keep := cmd.Flags().Int("keep", 0, "delete the oldest backups of this cluster until so many are left; 0 keeps all")
@@ -110,10 +110,10 @@ func (a *app) backupNow(cmd *cobra.Command, req api.BackupRequest) error {
 	}
 	if err := a.show(out, func(p *ui.Printer) {
 		p.Line("backup %s was stored and read again: %d MiB", out.ID, out.Bytes>>20)
-	}); err != nil || len(out.Missing) == 0 {
+	}); err != nil || out.Flaws() == "" {
 		return err
 	}
-	return model.Errorf(model.CodeUnavailable, "the backup is not complete").Because("these parts have failed: %s", strings.Join(out.Missing, ", ")).
+	return model.Errorf(model.CodeUnavailable, "the backup is not complete").Because("%s", out.Flaws()).
 		Try("see what is wrong with appliance doctor, then make another")
 }
 
@@ -130,9 +130,9 @@ func (a *app) backupListCmd() *cobra.Command {
 			return err
 		}
 		return a.show(out, func(p *ui.Printer) {
-			p.Row("BACKUP", "TIME", "CLUSTER", "CLUSTER ID", "WITHOUT")
+			p.Row("BACKUP", "TIME", "CLUSTER", "CLUSTER ID", "WITHOUT", "DAMAGED")
 			for _, b := range out {
-				p.Row(b.ID, b.Time.Local().Format(time.DateTime), b.Cluster, b.ClusterID, ui.Or(strings.Join(b.Missing, " ")))
+				p.Row(b.ID, b.Time.Local().Format(time.DateTime), b.Cluster, b.ClusterID, ui.Or(strings.Join(b.Missing, " ")), ui.Or(strings.Join(b.Damaged, " ")))
 			}
 		})
 	}
@@ -166,6 +166,9 @@ several clusters. It is enough if the repository can be read.`,
 			p.Line("restored %s from %s: %s, %s", out.Cluster, out.Time.Local().Format(time.DateTime), ui.Count(out.Apps, "app"), ui.Count(len(out.Volumes), "volume"))
 			if len(out.Empty) > 0 {
 				p.Line("the backup does not have these volumes, they begin empty: %s", strings.Join(out.Empty, ", "))
+			}
+			if len(out.Damaged) > 0 {
+				p.Line("these have damaged files, whose damaged parts cannot be read: %s", strings.Join(out.Damaged, ", "))
 			}
 		})
 	}

@@ -51,7 +51,7 @@ func (v *Volume) Backup(put Part) error {
 		}
 	}
 	if len(lost) > 0 {
-		if err := put(lostName, int64(len(lost)), bytes.NewReader(lost)); err != nil {
+		if err := put(LostPart, int64(len(lost)), bytes.NewReader(lost)); err != nil {
 			return err
 		}
 	}
@@ -224,7 +224,7 @@ func RestorePart(dir, name string, r io.Reader) error {
 	if ino, ok := DataOf(name); ok {
 		return newFiles(dir).restore(ino, r)
 	}
-	if name == lostName {
+	if name == LostPart {
 		return newFiles(dir).restoreLost(bufio.NewReader(r))
 	}
 	if name != snapshotName && (!strings.HasPrefix(name, "wal-") || strings.Contains(name, "/")) {
@@ -258,9 +258,9 @@ func (fs *files) restore(ino Ino, r io.Reader) error {
 	return errors.Join(err, d.Close())
 }
 
-// lostName is the part of a backup that lists damaged blocks, if there are any. It follows the data files, and has lines
+// LostPart is the part of a backup that lists damaged blocks, if there are any. It follows the data files, and has lines
 // with an inode, a first block, and the one after the last.
-const lostName = "lost"
+const LostPart = "lost"
 
 // restoreLost gives these blocks sumLost.
 func (fs *files) restoreLost(r *bufio.Reader) error {

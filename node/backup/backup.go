@@ -3,6 +3,7 @@
 package backup
 
 import (
+	"archive/tar"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"appliance/nfs/store"
 	"appliance/node/backup/restic"
 	"appliance/raft/archive"
 	"appliance/raft/command"
@@ -74,6 +76,7 @@ const (
 	volumeDir  = "volumes/"       // by name
 	volumeExt  = ".tar"
 	missingTag = "without:" // begins the tags with what could not be read
+	damagedTag = "damaged:" // and those with volumes that have damaged blocks
 )
 
 // Backup describes a backup.
@@ -84,6 +87,19 @@ type Backup struct {
 	ClusterID string    `json:"clusterId"`         // a restored cluster has another one
 	Bytes     int64     `json:"bytes,omitempty"`   // of all files, without compression
 	Missing   []string  `json:"missing,omitempty"` // what could not be read, such as "volumes/shop"
+	Damaged   []string  `json:"damaged,omitempty"` // volumes with blocks that no master could repair, named in the same way
+}
+
+// Flaws says why a backup is not complete; "" if it is.
+func (b Backup) Flaws() string {
+	var out []string
+	if len(b.Missing) > 0 {
+		out = append(out, "it lacks "+strings.Join(b.Missing, ", "))
+	}
+	if len(b.Damaged) > 0 {
+		out = append(out, "it has damaged files in "+strings.Join(b.Damaged, ", "))
+	}
+	return strings.Join(out, "; ")
 }
 
 // clusterPath is the only path of a backup: the id of its cluster. Unlike the name of the program, all versions of
@@ -111,10 +127,10 @@ func (s *Service) own(ctx context.Context, repo *restic.Repository) ([]restic.Sn
 	return slices.DeleteFunc(all, func(b restic.Snapshot) bool { return state.Clusters.Get(snap, origin(b)) == nil }), err
 }
 
-// lastComplete returns the index of the newest backup that lacks nothing, or -1.
-func lastComplete(all []restic.Snapshot) int {
+// lastComplete returns the index of the newest backup that lacks nothing and has none of these volumes damaged, or -1.
+func lastComplete(all []restic.Snapshot, intact ...string) int {
 	for i, s := range slices.Backward(all) {
-		if len(describe(s).Missing) == 0 {
+		if b := describe(s); len(b.Missing) == 0 && !slices.ContainsFunc(b.Damaged, func(v string) bool { return slices.Contains(intact, v) }) {
 			return i
 		}
 	}
@@ -126,6 +142,8 @@ func describe(s restic.Snapshot) Backup {
 	for _, tag := range s.Tags {
 		if name, ok := strings.CutPrefix(tag, missingTag); ok {
 			b.Missing = append(b.Missing, name)
+		} else if name, ok := strings.CutPrefix(tag, damagedTag); ok {
+			b.Damaged = append(b.Damaged, name)
 		}
 	}
 	return b
@@ -147,8 +165,8 @@ func (s *Service) Create(ctx context.Context, p Place, keep int, report func(str
 	case ctx.Err() != nil: // the user has interrupted it
 	case err != nil:
 		s.failed(ctx, p, err.Error())
-	case len(b.Missing) > 0:
-		s.failed(ctx, p, "it lacks "+strings.Join(b.Missing, ", "))
+	case b.Flaws() != "":
+		s.failed(ctx, p, b.Flaws())
 	}
 	return b, err
 }
@@ -173,7 +191,7 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 	if err != nil {
 		return b, err
 	}
-	if len(b.Missing) == 0 {
+	if b.Flaws() == "" {
 		s.record(ctx, &command.RecordBackup{At: b.Time, Where: p.Repository})
 	}
 	if keep == 0 {
@@ -206,16 +224,25 @@ func (s *Service) record(ctx context.Context, c *command.RecordBackup) {
 	}
 }
 
-// prune deletes the oldest backups of this cluster until keep are left. It always leaves the newest complete one.
+// prune deletes the oldest backups of this cluster until keep are left. It always leaves the newest one that lacks
+// nothing, and for each volume that is damaged there the newest one with that volume intact.
 func (s *Service) prune(ctx context.Context, repo *restic.Repository, keep int) error {
 	return repo.Locked(ctx, true, func(ctx context.Context) error {
 		all, err := s.own(ctx, repo)
 		if err != nil || len(all) <= keep {
 			return err
 		}
-		old := all[:len(all)-keep]
-		if i := lastComplete(all); i >= 0 && i < len(old) {
-			old = slices.Delete(old, i, i+1)
+		needed := []int{lastComplete(all)}
+		if i := needed[0]; i >= 0 {
+			for _, volume := range describe(all[i]).Damaged {
+				needed = append(needed, lastComplete(all, volume))
+			}
+		}
+		var old []restic.Snapshot
+		for i, b := range all[:len(all)-keep] {
+			if !slices.Contains(needed, i) {
+				old = append(old, b)
+			}
 		}
 		return repo.Prune(ctx, old)
 	})
@@ -227,10 +254,10 @@ const readAgain = 1 << 30
 // writer adds the files of one backup to a repository.
 type writer struct {
 	*Service
-	repo    *restic.Repository
-	report  func(string)
-	files   map[string]restic.File
-	missing []string
+	repo   *restic.Repository
+	report func(string)
+	files  map[string]restic.File
+	tags   []string
 }
 
 func (s *Service) write(ctx context.Context, repo *restic.Repository, report func(string)) (restic.Snapshot, error) {
@@ -256,9 +283,7 @@ func (s *Service) write(ctx context.Context, repo *restic.Repository, report fun
 			return made, err
 		}
 	}
-	for _, name := range w.missing {
-		made.Tags = append(made.Tags, missingTag+name)
-	}
+	made.Tags = w.tags
 	return repo.Commit(ctx, made, w.files)
 }
 
@@ -307,7 +332,7 @@ func (w *writer) try(ctx context.Context, name, what string, write func(io.Write
 func (w *writer) lack(what string, err error) {
 	w.Log.Warn("a backup lacks a part", "part", what, "err", err)
 	w.report(fmt.Sprintf("%s has failed: %v", what, err))
-	w.missing = append(w.missing, what)
+	w.tags = append(w.tags, missingTag+what)
 }
 
 func (w *writer) state(ctx context.Context, snap *state.Snapshot, now time.Time) error {
@@ -367,7 +392,27 @@ func (w *writer) volume(ctx context.Context, v *model.Volume) error {
 		return nil
 	}
 	w.report("copying volume " + v.Name)
-	return w.try(ctx, volumeDir+v.Name+volumeExt, "volumes/"+v.Name, func(to io.Writer) error { return w.Volumes.Backup(ctx, v.Name, to) })
+	return w.try(ctx, volumeDir+v.Name+volumeExt, volumeDir+v.Name, func(to io.Writer) error {
+		in, out := io.Pipe()
+		damaged := make(chan bool, 1)
+		go func() { damaged <- hasDamage(in) }()
+		err := w.Volumes.Backup(ctx, v.Name, io.MultiWriter(to, out))
+		out.Close()
+		if tag := damagedTag + volumeDir + v.Name; <-damaged && err == nil && !slices.Contains(w.tags, tag) {
+			w.tags = append(w.tags, tag)
+		}
+		return err
+	})
+}
+
+// hasDamage reads the archive of a volume to its end, and reports whether it lists damaged blocks.
+func hasDamage(r io.Reader) bool {
+	defer func() { _, _ = io.Copy(io.Discard, r) }()
+	for parts := tar.NewReader(r); ; {
+		if head, err := parts.Next(); err != nil || head.Name == store.LostPart {
+			return err == nil
+		}
+	}
 }
 
 // List returns the backups of all clusters in a repository, the oldest first.

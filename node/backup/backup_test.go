@@ -42,6 +42,7 @@ type master struct {
 	*commandtest.Cluster
 	*Service
 	secrets *trust.Secrets
+	volumes string // their directory
 }
 
 func newMaster(t *testing.T, name string) *master {
@@ -69,7 +70,7 @@ func newMaster(t *testing.T, name string) *master {
 	keeper, err := trust.Open(trust.Config{Node: cfg, Keys: keys, Store: m.Cluster.Store, Proposer: m.Cluster, Log: log,
 		Masters: func() []string { return nil }, Fresh: func() bool { return true }, Sync: sync, Gossip: func([][]byte) error { return nil }})
 	fail(err)
-	m.secrets = keeper.Secrets
+	m.secrets, m.volumes = keeper.Secrets, cfg.Dir("volumes")
 	shared, err := volumes.Open(volumes.Config{Node: cfg, Store: m.Cluster.Store, Proposer: m.Cluster, Sync: sync, Log: log})
 	fail(err)
 	ctx, stop := context.WithCancel(context.Background())
@@ -389,6 +390,43 @@ func TestOldBackupsAreDeleted(t *testing.T) {
 	m.Must(&command.PutVolume{Volume: model.Volume{Name: "away", Primary: "gone"}})
 	left(third, create(1, "volumes/away"))
 	left(third, create(1, "volumes/away"))
+}
+
+// damage changes the file of a volume on the disk.
+func (m *master) damage(t *testing.T, volume string) {
+	t.Helper()
+	files, _ := filepath.Glob(filepath.Join(m.volumes, volume+"*", "store", "data", "*", "*"))
+	if len(files) != 1 {
+		t.Fatalf("the data files are %v", files)
+	}
+	if err := os.WriteFile(files[0], []byte("rust"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestDamagedBackupsReplaceNoIntactOne(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	m, next := newMaster(t, "m"), newMaster(t, "next")
+	m.volume(t, "shop", "text")
+	m.volume(t, "wiki", "text")
+	intact := m.create(t, at, 1)
+	m.damage(t, "shop")
+	m.create(t, at, 1)
+	wiki := m.create(t, at, 1)
+	m.damage(t, "wiki")
+	last := m.create(t, at, 1)
+	if got, want := m.listed(t, at), []string{intact, wiki, last}; !slices.Equal(got, want) {
+		t.Errorf("there are %v, want %v", got, want)
+	}
+	if c := slices.Collect(state.Clusters.All(m.Cluster.Store.Snapshot()))[0]; !strings.Contains(c.BackupFailed, "damaged files in volumes/shop") {
+		t.Errorf("recorded is %q", c.BackupFailed)
+	}
+	if _, err := next.Restore(t.Context(), at, "", quiet); model.CodeOf(err) != model.CodeConflict || !strings.Contains(err.Error(), intact) {
+		t.Fatalf("without an id: %v", err)
+	}
+	if out, err := next.Restore(t.Context(), at, wiki, quiet); err != nil || !slices.Equal(out.Damaged, []string{"volumes/shop"}) || next.content(t, "wiki") != "text" {
+		t.Errorf("%+v %v", out, err)
+	}
 }
 
 // listed returns the ids of the backups in a repository.

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -84,15 +85,15 @@ func checkNewest(all []restic.Snapshot, p Place) error {
 			Try("name one: appliance backup restore %s BACKUP; nothing was changed", p.Repository)
 	}
 	last := describe(all[len(all)-1])
-	if len(last.Missing) == 0 {
+	if last.Flaws() == "" {
 		return nil
 	}
 	fix := fmt.Sprintf("to do without these parts: appliance backup restore %s %s", p.Repository, last.ID)
-	if i := lastComplete(all); i >= 0 {
+	if i := lastComplete(all, last.Damaged...); i >= 0 {
 		b := describe(all[i])
-		fix = fmt.Sprintf("restore the complete one of %s: appliance backup restore %s %s; %s", b.Time.Local().Format(time.DateTime), p.Repository, b.ID, fix)
+		fix = fmt.Sprintf("restore the one of %s (%s): appliance backup restore %s %s; %s", b.Time.Local().Format(time.DateTime), cmp.Or(b.Flaws(), "it is complete"), p.Repository, b.ID, fix)
 	}
-	return model.Errorf(model.CodeConflict, "the newest backup is not complete").Because("it lacks %s", strings.Join(last.Missing, ", ")).Try("%s; nothing was changed", fix)
+	return model.Errorf(model.CodeConflict, "the newest backup is not complete").Because("%s", last.Flaws()).Try("%s; nothing was changed", fix)
 }
 
 // reader restores the files of one backup.
