@@ -166,7 +166,7 @@ func (r *dataReader) Read(buf []byte) (int, error) {
 		return 0, err
 	}
 	buf = buf[:min(uint64(len(buf)), r.left)]
-	err := r.fill(r.off, buf, r.v.files.read)
+	err := r.fill(r.off, buf, r.v.files.check)
 	if isDamage(err) {
 		err = r.salvage(r.off, buf)
 	}
@@ -193,12 +193,12 @@ func (r *dataReader) fill(off uint64, buf []byte, read readFunc) error {
 func (r *dataReader) salvage(off uint64, buf []byte) error {
 	for len(buf) > 0 {
 		block, part := off/sumBlock, buf[:min(uint64(len(buf)), sumBlock-off%sumBlock)]
-		err := r.fill(off, part, r.v.files.read)
+		err := r.fill(off, part, r.v.files.check)
 		if isDamage(err) && r.failed < maxDamageOfFile { // each attempt may wait for other nodes
 			if r.v.mend(r.ino, block) != nil {
 				r.failed++
 			}
-			err = r.fill(off, part, r.v.files.read)
+			err = r.fill(off, part, r.v.files.check)
 		}
 		if isDamage(err) {
 			if n := len(r.lost); n == maxLost || n > 0 && r.lost[n-1].to >= block {
@@ -206,7 +206,7 @@ func (r *dataReader) salvage(off uint64, buf []byte) error {
 			} else {
 				r.lost = append(r.lost, blockRange{block, block + 1})
 			}
-			err = r.fill(off, part, r.v.files.fill)
+			err = r.fill(off, part, r.v.files.remains)
 		}
 		if err != nil {
 			return err

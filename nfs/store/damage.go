@@ -29,7 +29,7 @@ func isDamage(err error) bool {
 	return errors.As(err, &damaged)
 }
 
-// Damage describes a file with a wrong checksum.
+// Damage describes a file with a wrong checksum or an unreadable sector.
 type Damage struct{ File, Why, Fix string }
 
 // damage describes the damaged blocks of a file.
@@ -39,8 +39,35 @@ func (fs *files) damage(ino Ino, blocks ...uint64) Damage {
 		at = append(at, strconv.FormatUint(b*sumBlock, 10))
 	}
 	return Damage{fs.path(ino),
-		fmt.Sprintf("the checksum of its %d bytes at %s is wrong", sumBlock, strings.Join(at, ", ")),
+		fmt.Sprintf("the checksum of its %d bytes at %s is wrong, or the disk cannot read them", sumBlock, strings.Join(at, ", ")),
 		"write them again from a backup, or, to accept the present content, stop the node and remove " + fs.sumPath(ino)}
+}
+
+// check is read for those who read what no app has asked for. A block that the disk cannot read is damaged, and does
+// not stop the volume: that would happen again after each start.
+func (fs *files) check(ino Ino, f *file, size, off uint64, buf []byte) error {
+	err := fs.read(ino, f, size, off, buf)
+	switch {
+	case !errors.Is(err, syscall.EIO) || isDamage(err):
+		return err
+	case uint64(len(buf)) <= sumBlock-off%sumBlock:
+		return &damagedError{fs.damage(ino, off/sumBlock), off / sumBlock}
+	}
+	for err = nil; err == nil && len(buf) > 0; { // to find the block
+		n := min(uint64(len(buf)), sumBlock-off%sumBlock)
+		err = fs.check(ino, f, size, off, buf[:n])
+		off, buf = off+n, buf[n:]
+	}
+	return err
+}
+
+// remains reads what is left of a damaged block: zeros if the disk cannot read it.
+func (fs *files) remains(ino Ino, f *file, size, off uint64, buf []byte) error {
+	if err := fs.fill(ino, f, size, off, buf); !errors.Is(err, syscall.EIO) {
+		return err
+	}
+	clear(buf)
+	return nil
 }
 
 // Damaged lists the files in which damaged blocks were found that are still damaged, and cannot be repaired.
@@ -59,7 +86,7 @@ func (v *Volume) Damaged() (out []Damage) {
 // forgets the repaired ones.
 func (v *Volume) recheckDamage(ino Ino, f *file) (out []uint64) {
 	for _, b := range v.files.damagedBlocks(f) {
-		if _, _, _, err := v.Read(ino, b*sumBlock, make([]byte, 1)); isDamage(err) && (len(out) > 0 || v.mend(ino, b) != nil) {
+		if _, _, _, err := v.readWith(ino, b*sumBlock, make([]byte, 1), v.files.check); isDamage(err) && (len(out) > 0 || v.mend(ino, b) != nil) {
 			out = append(out, b)
 		} else {
 			v.files.removeDamage(f, b)
@@ -184,7 +211,7 @@ func (v *Volume) Block(ino Ino, block uint64) (Block, error) {
 	b := Block{Data: make([]byte, sumBlock)}
 	_, _, _, err := v.readWith(ino, block*sumBlock, b.Data, func(ino Ino, f *file, size, off uint64, buf []byte) error {
 		b.At = v.Position()
-		return v.files.read(ino, f, size, off, buf)
+		return v.files.check(ino, f, size, off, buf)
 	})
 	if err != nil {
 		return b, err

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"os"
 	"syscall"
 	"testing"
 	"time"
@@ -172,5 +173,46 @@ func TestScrubOfSmallFiles(t *testing.T) {
 	defer v.files.mu.Unlock()
 	if n := len(v.files.byNo); n > 1 {
 		t.Errorf("%d files stay in memory", n)
+	}
+}
+
+func TestUnreadableBlocksStopNoScrub(t *testing.T) {
+	v, ino, data := filled(t, t.TempDir())
+	defer v.Close()
+	later := create(t, v, "later")
+	put(t, v, later, 0, data)
+	if err := v.Checkpoint(); err != nil {
+		t.Fatal(err)
+	}
+	good := copyOf(t, v)
+	defer good.Close()
+	flip(t, v.files.path(later), 1)
+	unreadable, err := os.Open("/proc/self/mem") // EIO, since nothing is mapped at its beginning
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unreadable.Close()
+	f := v.files.acquire(ino)
+	defer v.files.release(f)
+	disk, err := v.files.handle(ino, f, uint64(len(data)), false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.f = unreadable
+	if err := v.Scrub(t.Context(), 0); err != nil || len(v.Damaged()) != 2 {
+		t.Fatalf("%v, reported are %v", err, v.Damaged())
+	}
+	y := copyOf(t, v)
+	defer y.Close()
+	if _, err := v.Block(ino, 0); err == nil || v.Err() != nil || !isDamage(readBlock(y, ino, 0)) {
+		t.Fatalf("the block: %v, the volume: %v, the copy: %v", err, v.Err(), readBlock(y, ino, 0))
+	}
+	v.o.Others = func(ino Ino, block uint64) iter.Seq[Block] {
+		f.f = disk // which replaces a sector when it is written
+		return blocksOf(good)(ino, block)
+	}
+	flip(t, v.files.path(ino), 1)
+	if d := v.Damaged(); len(d) > 0 || !bytes.Equal(content(t, v, ino), data) {
+		t.Errorf("not repaired: %v", d)
 	}
 }
