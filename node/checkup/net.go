@@ -122,7 +122,12 @@ func (c *Service) volumes(snap *state.Snapshot) (out []doctor.Volume, b doctor.B
 		if b.Since.IsZero() || row.CreatedAt.Before(b.Since) {
 			b.Since = row.CreatedAt
 		}
-		v := doctor.Volume{Name: row.Name, Possible: possible, Wanted: len(row.Members)}
+		v := doctor.Volume{Name: row.Name, Possible: possible, Wanted: len(row.Members), Dir: "volumes/" + row.Identity()}
+		for _, id := range row.Members {
+			if n := present(snap, id); n != nil && c.Members.Answers(id) && !slices.Contains(row.InSync, id) {
+				v.Behind = append(v.Behind, n.Name)
+			}
+		}
 		for _, id := range row.InSync {
 			if n := present(snap, id); n != nil {
 				v.Complete = append(v.Complete, n.Name)

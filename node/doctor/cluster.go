@@ -182,7 +182,7 @@ func checkUnserved(s *Sample, _ Previous) []Finding {
 
 func checkVolumes(s *Sample, _ Previous) []Finding {
 	var out []Finding
-	var few []string // one finding for all: the loss of a master concerns most volumes
+	var few, stale []string // one finding for all: the loss of a master concerns most volumes
 	for _, v := range s.Volumes {
 		switch {
 		case v.Alive == 0:
@@ -193,12 +193,19 @@ func checkVolumes(s *Sample, _ Previous) []Finding {
 				Why: "other masters are still copying it, or cannot", Fix: "see who has a copy: appliance volumes; see why in the logs of the masters: journalctl -u appliance"})
 		case v.Alive < v.Wanted:
 			few = append(few, fmt.Sprintf("%s (%d of %d)", v.Name, v.Alive, v.Wanted))
+			for _, master := range v.Behind {
+				stale = append(stale, v.Dir+" on "+master)
+			}
 		}
 	}
 	if len(few) > 0 {
+		fix := "see who has a copy: appliance volumes; start the missing master or free its disk; if it is lost for ever, join another one: appliance token create --role master"
+		if len(stale) > 0 { // two others are complete
+			fix += ". A new copy must fit beside the outdated one: if a master logs that it has no space for it, stop that master, delete the outdated one from its data directory (" + some(stale) + "), and start it"
+		}
 		out = append(out, Finding{Code: FewCopies, Severity: Warning, hold: copyHold, What: "a copy is missing of " + count(len(few), "volume") + ": " + some(few),
 			Why: "a master that shall have one does not answer, is still copying, or has no space for it",
-			Fix: "see who has a copy: appliance volumes; start the missing master or free its disk; if it is lost for ever, join another one: appliance token create --role master"})
+			Fix: fix})
 	}
 	return out
 }

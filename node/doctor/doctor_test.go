@@ -356,3 +356,10 @@ func TestConnectionAttemptExplainsSilence(t *testing.T) {
 		}
 	}
 }
+
+func TestOutdatedCopyIsNamed(t *testing.T) {
+	s := &Sample{Volumes: []Volume{{Name: "notes", Alive: 2, Possible: 3, Wanted: 3, Dir: "volumes/notes@1", Behind: []string{"mm3"}}}}
+	if f := checkVolumes(s, noneOpen); len(f) != 1 || !strings.Contains(f[0].Fix, "volumes/notes@1 on mm3") {
+		t.Errorf("%+v", f)
+	}
+}

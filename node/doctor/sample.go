@@ -48,6 +48,8 @@ type Volume struct {
 	Alive    int      // how many of them answer
 	Possible int      // how many masters that answer could have one
 	Wanted   int      // how many masters shall have one
+	Dir      string   // of each copy, in the data directory
+	Behind   []string // masters that answer and shall have a copy, but have no complete one
 }
 
 // VolumeFault is a volume that this master should serve, but cannot.
