@@ -444,9 +444,7 @@ func (v *Service) lead(vol *model.Volume) error {
 			return err
 		}
 	}
-	if err := v.remember(id); err != nil {
-		return err
-	}
+	v.remember(id)
 	return v.server.Lead(id, server.Term{Epoch: vol.Term, Handed: vol.Handed, InSync: others(vol.InSync, v.Node.ID), Wanted: others(vol.Members, v.Node.ID),
 		MaxBytes: vol.MaxBytes})
 }

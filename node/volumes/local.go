@@ -45,7 +45,8 @@ func (v *Service) makeLocal(vol *model.Volume) (string, error) {
 	if err != nil && !os.IsExist(err) {
 		return "", err
 	}
-	return dir, v.remember(vol.Identity())
+	v.remember(vol.Identity())
+	return dir, nil
 }
 
 // removeLocal deletes a local volume and returns the freed disk space in bytes.

@@ -30,15 +30,15 @@ func (v *Service) had(identity string) bool {
 	return !errors.Is(err, os.ErrNotExist)
 }
 
-// remember must be called before apps can use a volume.
-func (v *Service) remember(identity string) error {
+// remember must be called before apps can use a volume. If it fails, the next call tries again: on a full disk, the volume
+// is needed to delete files.
+func (v *Service) remember(identity string) {
 	if v.had(identity) {
-		return nil
+		return
 	}
-	if err := os.MkdirAll(filepath.Dir(v.mark(identity)), 0o700); err != nil {
-		return err
+	if err := errors.Join(os.MkdirAll(filepath.Dir(v.mark(identity)), 0o700), durable.Write(v.mark(identity), nil), durable.SyncDir(v.Node.Data)); err != nil {
+		v.Log.Warn("cannot record that this node has a volume; see whether the disk has space", "volume", identity, "err", err)
 	}
-	return errors.Join(durable.Write(v.mark(identity), nil), durable.SyncDir(v.Node.Data))
 }
 
 // forget is called for a volume that was removed.

@@ -69,3 +69,25 @@ func TestStoppedVolumeWithOneCopyIsReported(t *testing.T) {
 	t.Cleanup(func() { <-lost })
 	eventually(t, "reported", func() bool { return status().Failed != "" && len(all["mm1"].Faults()) == 1 })
 }
+
+func TestVolumeIsServedWithoutItsMark(t *testing.T) {
+	c := commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}},
+		&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}}})
+	v := storage(t, c, "id-mm1", t.TempDir())
+	if err := os.Symlink("nowhere", v.Node.Dir("served")); err != nil { // nothing can be created there
+		t.Fatal(err)
+	}
+	if !v.adopt(t.Context(), c.Store.Snapshot()) || len(v.server.Serving()) != 1 {
+		t.Error("it is not served")
+	}
+	if _, err := v.makeLocal(&model.Volume{Name: "local", ID: "2", Primary: "id-mm1", Local: true}); err != nil {
+		t.Error(err)
+	}
+	if err := os.Remove(v.Node.Dir("served")); err != nil {
+		t.Fatal(err)
+	}
+	if v.adopt(t.Context(), c.Store.Snapshot()); !v.had("data@1") {
+		t.Error("the mark is not written later")
+	}
+}
