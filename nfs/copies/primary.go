@@ -318,7 +318,7 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 			return errors.New("the log was just deleted")
 		}
 		p.Log.Info("making a new copy of a volume", "node", node)
-		if err := sendAll(c, v, file, p.Compare != nil && p.Compare()); err != nil {
+		if err := sendAll(c, node, v, file, p.Compare != nil && p.Compare()); err != nil {
 			hold.Release()
 			return err
 		}
@@ -457,7 +457,7 @@ func (p *Primary) send(l *link, frames []byte) error {
 }
 
 // sendAll sends a new copy; if compare is true, only the data that the other side does not have.
-func sendAll(w io.ReadWriter, v *store.Volume, file []byte, compare bool) error {
+func sendAll(w io.ReadWriter, node string, v *store.Volume, file []byte, compare bool) error {
 	data := &comparer{to: w}
 	put := func(name string, size int64, r io.Reader) error {
 		if ino, ok := store.DataOf(name); ok && compare {
@@ -477,7 +477,7 @@ func sendAll(w io.ReadWriter, v *store.Volume, file []byte, compare bool) error 
 	if err := put(volumeFile, int64(len(file)), bytes.NewReader(file)); err != nil {
 		return err
 	}
-	if err := v.Backup(put); err != nil {
+	if err := v.BackupFor(node, put); err != nil {
 		return err
 	}
 	_, err := w.Write([]byte{endMessage})

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -33,7 +34,11 @@ var errOutrun = errors.New("the volume changes faster than it can be copied: the
 // the table was encoded. After a crash the disk has the same: data with some of the later changes.
 // So Open makes the volume from the copy as it does after a crash. Until Backup returns, the log is
 // kept. Blocks that are damaged and cannot be repaired are damaged in the copy, too.
-func (v *Volume) Backup(put Part) error {
+func (v *Volume) Backup(put Part) error { return v.BackupFor("", put) }
+
+// BackupFor is Backup for a new copy, which will replace the old one of a node. It fails if that may have a block which
+// is damaged here.
+func (v *Volume) BackupFor(node string, put Part) error {
 	table, sizes, h := v.hold()
 	defer h.Release()
 	head := snapshotHead(table)
@@ -42,7 +47,7 @@ func (v *Volume) Backup(put Part) error {
 	}
 	var lost []byte
 	for _, ino := range slices.Sorted(maps.Keys(sizes)) {
-		r := &dataReader{v: v, ino: ino, left: sizes[ino]}
+		r := &dataReader{v: v, ino: ino, left: sizes[ino], receiver: node}
 		if err := put(dataName(ino), int64(r.left), r); err != nil {
 			return err
 		}
@@ -149,8 +154,9 @@ type dataReader struct {
 	off  uint64
 	left uint64
 
-	lost   []blockRange // that could not be repaired
-	failed int          // attempts to repair
+	receiver string       // see BackupFor
+	lost     []blockRange // that could not be repaired
+	late     int          // failed attempts to repair that have waited for a node in vain
 }
 
 type blockRange struct{ from, to uint64 }
@@ -194,11 +200,14 @@ func (r *dataReader) salvage(off uint64, buf []byte) error {
 	for len(buf) > 0 {
 		block, part := off/sumBlock, buf[:min(uint64(len(buf)), sumBlock-off%sumBlock)]
 		err := r.fill(off, part, r.v.files.check)
-		if isDamage(err) && r.failed < maxDamageOfFile { // each attempt may wait for other nodes
-			if r.v.mend(r.ino, block) != nil {
-				r.failed++
+		if isDamage(err) && (r.late < maxDamageOfFile || r.receiver != "") {
+			failed := r.v.mend(r.ino, block)
+			if errors.Is(failed, context.DeadlineExceeded) {
+				r.late++
 			}
-			err = r.fill(off, part, r.v.files.check)
+			if err = r.fill(off, part, r.v.files.check); isDamage(err) && r.receiver != "" && errors.Is(failed, untried(r.receiver)) {
+				return fmt.Errorf("%s is damaged, and the old copy stays until it can repair that: %w", r.v.files.path(r.ino), failed)
+			}
 		}
 		if isDamage(err) {
 			if n := len(r.lost); n == maxLost || n > 0 && r.lost[n-1].to >= block {

@@ -147,17 +147,32 @@ func (v *Volume) Mend(ino Ino) (mended bool) {
 	return mended
 }
 
+var errOtherData = errors.New("the other copy has other data")
+
+// untried is the error for a node that may have a block, but could not be asked, or whose block could not be written.
+type untried string
+
+func (node untried) Error() string { return "node " + string(node) + " may have it" }
+
 // mend repairs one block.
 func (v *Volume) mend(ino Ino, block uint64) error {
-	err := errors.New("no other copy has it")
+	err := errors.New("no other copy has supplied it")
 	if v.o.Others == nil {
 		return err
 	}
 	for other := range v.o.Others(ino, block) {
-		if err = v.replaceBlock(ino, block, other); err == nil {
-			v.o.Log.Info("volume: repaired a damaged block", "file", v.files.path(ino), "block", block)
-			break
+		failed := other.Err
+		if failed == nil {
+			failed = v.replaceBlock(ino, block, other)
 		}
+		if failed == nil {
+			v.o.Log.Info("volume: repaired a damaged block", "file", v.files.path(ino), "block", block)
+			return nil
+		}
+		if failed != errOtherData {
+			failed = fmt.Errorf("%w: %w", untried(other.From), failed)
+		}
+		err = fmt.Errorf("%w; %w", err, failed)
 	}
 	return err
 }
@@ -180,7 +195,7 @@ func (v *Volume) replaceBlock(ino Ino, block uint64, other Block) error {
 	at, sum, now := block*sumBlock, sumOf(other.Data), v.Position()
 	current := other.At.Epoch == now.Epoch && other.At.LSN <= now.LSN && other.At.LSN >= max(1, v.lostAt.Load())
 	if len(other.Data) != sumBlock || at >= a.Size || sums[0] != sum && (sums[0] != sumLost || !current) {
-		return errors.New("the other copy has other data")
+		return errOtherData
 	}
 	h, err := v.files.handle(ino, f, a.Size, true)
 	if err != nil {
@@ -204,6 +219,8 @@ func (v *Volume) replaceBlock(ino Ino, block uint64, other Block) error {
 type Block struct {
 	Data []byte   // 4 KiB, with zeros after the end of the file
 	At   Position // of that copy when it had this data; zero: not known
+	From string   // the node
+	Err  error    // not nil: it could not be asked
 }
 
 // Block returns a block for another copy.

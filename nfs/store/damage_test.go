@@ -216,3 +216,27 @@ func TestUnreadableBlocksStopNoScrub(t *testing.T) {
 		t.Errorf("not repaired: %v", d)
 	}
 }
+
+// Blocks that nobody has do not keep later ones from being repaired.
+func TestRepairsGoOnWhileOthersAnswer(t *testing.T) {
+	v, ino, _ := filled(t, t.TempDir())
+	defer v.Close()
+	const last = 2 * maxDamageOfFile
+	put(t, v, ino, 0, bytes.Repeat([]byte{1}, (last+1)*sumBlock))
+	if err := v.Checkpoint(); err != nil {
+		t.Fatal(err)
+	}
+	good := copyOf(t, v)
+	defer good.Close()
+	for block := range int64(last) {
+		flip(t, v.files.path(ino), block*sumBlock)
+		flip(t, good.files.path(ino), block*sumBlock)
+	}
+	flip(t, v.files.path(ino), last*sumBlock)
+	v.o.Others = blocksOf(good)
+	y := copyOf(t, v)
+	defer y.Close()
+	if err := readBlock(y, ino, last); err != nil {
+		t.Error(err)
+	}
+}

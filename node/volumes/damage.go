@@ -89,16 +89,18 @@ func (v *Service) blocks(identity string, ino store.Ino, block uint64) iter.Seq[
 		asked := map[string]bool{v.Node.ID: true}
 		for _, id := range slices.Concat(vol.InSync, vol.Members) {
 			n := state.Nodes.Get(snap, id)
-			if n == nil || asked[id] || !v.Alive(id) {
+			if n == nil || asked[id] {
 				continue
 			}
 			asked[id] = true
-			data, header, err := v.fetch(context.Background(), "https://"+wire.WithPort(n.Addr)+PathBlock+"?"+query.Encode(), maxBlock)
-			if err != nil {
-				v.Log.Debug("a master does not have a block", "volume", identity, "node", n.Name, "err", err)
+			b, header := store.Block{From: id, Err: errors.New("it is unreachable")}, http.Header{}
+			if v.Alive(id) {
+				b.Data, header, b.Err = v.fetch(context.Background(), "https://"+wire.WithPort(n.Addr)+PathBlock+"?"+query.Encode(), maxBlock)
+			}
+			if errors.Is(b.Err, errRefused) {
+				v.Log.Debug("a master does not have a block", "volume", identity, "node", n.Name, "err", b.Err)
 				continue
 			}
-			b := store.Block{Data: data}
 			_, _ = fmt.Sscan(header.Get(positionHeader), &b.At.LSN, &b.At.Epoch) // else it is not known
 			if !yield(b) {
 				return
@@ -106,6 +108,9 @@ func (v *Service) blocks(identity string, ino store.Ino, block uint64) iter.Seq[
 		}
 	}
 }
+
+// errRefused is the error of fetch for a response with another status than 200.
+var errRefused = errors.New("it answers")
 
 // fetch returns at most limit bytes of another master's response.
 func (v *Service) fetch(ctx context.Context, address string, limit int64) ([]byte, http.Header, error) {
@@ -121,7 +126,7 @@ func (v *Service) fetch(ctx context.Context, address string, limit int64) ([]byt
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return nil, nil, fmt.Errorf("it answers %s", resp.Status)
+		return nil, nil, fmt.Errorf("%w %s", errRefused, resp.Status)
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, limit))
 	return body, resp.Header, err

@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 
 	"appliance/raft/command"
@@ -18,6 +19,8 @@ func TestDamageOfVolumesAndCopies(t *testing.T) {
 	c := commandtest.New()
 	all := masters(t, c, "mm1", "mm2")
 	primary, other := all["mm1"], all["mm2"]
+	var asked atomic.Int32
+	primary.Alive = func(string) bool { return asked.Add(1) > 2 }
 	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1"}}})
 	volume := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "data") }
 	data := bytes.Repeat([]byte("data"), 2048)
@@ -43,6 +46,9 @@ func TestDamageOfVolumesAndCopies(t *testing.T) {
 	set(primary, 5000)
 	c.Must(&command.MoveVolume{Name: "data", Epoch: 1, Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}})
 	eventually(t, "two complete copies", func() bool { return len(volume().InSync) == 2 })
+	if asked.Load() <= 2 {
+		t.Error("a copy was replaced that could not be asked for the damaged block")
+	}
 	if err := primary.Backup(t.Context(), "data", io.Discard); err != nil {
 		t.Error(err)
 	}
