@@ -44,7 +44,9 @@ capacity than there should be; an error affects apps now or soon. The exit code 
 
 func printReport(p *ui.Printer, r doctor.Report) {
 	printChecked(p, r)
-	p.Line("%s", doctor.LastBackup(r.BackedUp, time.Now()))
+	if r.BackedUp != nil {
+		p.Line("%s", doctor.LastBackup(*r.BackedUp, time.Now()))
+	}
 	p.Line("")
 	p.Line("ports that must be reachable (for what: appliance ports show)")
 	p.Row("PORT", "PROTOCOL", "ON", "REACHABLE FROM")

@@ -121,6 +121,9 @@ func checkSchedule(where, at string, keep int) (every time.Duration, err error) 
 	analyze := exec.Command("systemd-analyze", "calendar", "--iterations=1000", "--", at) // a week, if one is made each quarter of an hour
 	analyze.Env = append(os.Environ(), "TZ=UTC")
 	out, err := analyze.CombinedOutput()
+	if err != nil { // systemd has had --iterations since version 242
+		out, err = exec.Command("systemd-analyze", "calendar", "--", at).CombinedOutput()
+	}
 	if err != nil || strings.ContainsAny(at, "\n%") {
 		return 0, model.Errorf(model.CodeInvalid, "%q is not a time", at).Because("%.200s", strings.TrimSpace(string(out))).Try("such as 03:00, hourly, weekly or Mon..Fri 22:00")
 	}

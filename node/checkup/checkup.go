@@ -63,7 +63,7 @@ func (c *Service) Checkup(ctx context.Context) doctor.Report {
 	own, shared := c.Watchdogs.Findings()
 	snap := c.Store.Snapshot()
 	out := doctor.Report{Node: c.Name, Checked: []string{c.Name}, Checks: doctor.Checks, Findings: append(shared, own...), Ports: api.ReachablePorts(snap)}
-	out.BackedUp = c.Members.Cluster().BackedUp
+	out.BackedUp = new(c.Members.Cluster().BackedUp)
 	out.Findings = append(out.Findings, statecheck.Findings(snap)...)
 	out.Findings = append(out.Findings, certificates(snap)...)
 	if out.Findings == nil {

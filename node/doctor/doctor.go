@@ -78,8 +78,8 @@ type Report struct {
 	Checked  []string  `json:"checked"` // names of the nodes that answered
 	Checks   []string  `json:"checks"`  // what was examined
 	Findings []Finding `json:"findings"`
-	// BackedUp is when the last backup was made that was complete and could be read.
-	BackedUp time.Time `json:"backedUp,omitzero"`
+	// BackedUp is when the last backup was made that was complete and could be read; zero: never. Older versions do not tell.
+	BackedUp *time.Time `json:"backedUp,omitempty"`
 	// Ports must be reachable. Only links between nodes are tested; a blocked
 	// one is a finding.
 	Ports []model.NodePort `json:"ports"`

@@ -119,7 +119,7 @@ func (c *SetVIP) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 type RecordBackup struct {
 	At     time.Time `json:"at"`
 	Where  string    `json:"where"`                      // the repository
-	Failed string    `json:"failed,omitempty" level:"5"` // why
+	Failed string    `json:"failed,omitempty" level:"6"` // why
 }
 
 func (c *RecordBackup) apply(tx *state.Tx, index uint64) (any, *model.Error) {
@@ -152,7 +152,7 @@ func (c *ExpectBackups) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 }
 
 // LevelBackupSchedule is the protocol level from which on the cluster knows the schedule and failures of backups.
-const LevelBackupSchedule = 5
+const LevelBackupSchedule = 6
 
 // SetVIPHolder stores which node holds the VIP.
 type SetVIPHolder struct {

@@ -14,9 +14,9 @@ import (
 func (k kind) level() int {
 	switch {
 	case k == 9000: // for tests, see speaks_next.go
-		return 6
+		return 7
 	case k >= 180 && k <= 199:
-		return 5
+		return 6
 	case k == 131, k >= 140 && k <= 179:
 		return 4
 	case k >= 100 && k <= 139:

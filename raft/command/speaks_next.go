@@ -8,7 +8,7 @@ import (
 )
 
 // Speaks is that of the next version, to which tests upgrade.
-const Speaks = 6
+const Speaks = 7
 
 var future = []Command{(*PutFuture)(nil)}
 

@@ -51,9 +51,9 @@ type Cluster struct {
 	// BackedUp is when the last complete backup was made and read again. Written by RecordBackup.
 	BackedUp time.Time `json:"backedUp,omitzero" level:"4"`
 	// BackupFailed is why the last attempt has failed; "" if it has not. Written by RecordBackup.
-	BackupFailed string `json:"backupFailed,omitempty" level:"5"`
+	BackupFailed string `json:"backupFailed,omitempty" level:"6"`
 	// BackupEvery is the longest time between two scheduled backups; 0: there is no schedule. Written by ExpectBackups.
-	BackupEvery Duration `json:"backupEvery,omitempty" level:"5"`
+	BackupEvery Duration `json:"backupEvery,omitempty" level:"6"`
 }
 
 // Divergence is a replica whose state differs although it has applied the same log.

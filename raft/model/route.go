@@ -16,7 +16,7 @@ type Route struct {
 	Redirect *bool    `json:"redirect,omitempty" level:"3"` // sends visitors from http to https; default: if their browsers trust the certificate
 	HSTS     Duration `json:"hsts,omitempty" level:"3"`     // for how long browsers use nothing but https after a visit, such as 4320h
 
-	TextPrefix bool `json:"textPrefix,omitempty" level:"5"` // path also matches within a segment: /admin takes /admin.php, too
+	TextPrefix bool `json:"textPrefix,omitempty" level:"6"` // path also matches within a segment: /admin takes /admin.php, too
 
 	RedirectTo      *RedirectTo       `json:"redirectTo,omitempty" level:"4"`      // sends visitors to another address; a text is its url
 	StripPrefix     string            `json:"stripPrefix,omitempty" level:"4"`     // is removed from the path before the app gets it; the app finds it in X-Forwarded-Prefix
@@ -34,7 +34,7 @@ type Route struct {
 	Maintenance      string     `json:"maintenance,omitempty" level:"4"`      // visitors see this text, with status 503, instead of the app
 	RateLimit        *RateLimit `json:"rateLimit,omitempty" level:"4"`        // requests of one visitor on each node with ingress; more get 429. a number is its perSecond
 	MaxInFlight      int        `json:"maxInFlight,omitempty" level:"4"`      // requests of one visitor at the same time on each node with ingress; more get 429. 0: no limit
-	MaxInFlightTotal int        `json:"maxInFlightTotal,omitempty" level:"5"` // the same for all visitors together
+	MaxInFlightTotal int        `json:"maxInFlightTotal,omitempty" level:"6"` // the same for all visitors together
 	Sticky           string     `json:"sticky,omitempty" level:"4"`           // name of a cookie by which a visitor returns to the same instance
 	Balance          string     `json:"balance,omitempty" level:"4"`          // which instance gets a request: round_robin (default), least_conn, or always the same for ip_hash, uri_hash or "header NAME"
 }
