@@ -275,13 +275,17 @@ func rate(b *testing.B, do func() error) float64 {
 }
 
 // compare reports the rates of directories as parts of that of the first one, with a benchmark for each measure. It
-// takes the median of three measurements, in turn, since the disk's speed changes.
+// takes the median of three measurements, in turn, since the disk's speed changes. An emulated processor has time for one.
 func compare(b *testing.B, measures []measure, names, dirs []string) {
+	rounds := 3
+	if kernelClient {
+		rounds = 1
+	}
 	for _, m := range measures {
 		b.Run(m.name, func(b *testing.B) {
 			for b.Loop() {
 				got := make([][]float64, len(dirs))
-				for range 3 {
+				for range rounds {
 					for i, dir := range dirs {
 						got[i] = append(got[i], m.run(b, dir))
 					}
@@ -289,9 +293,9 @@ func compare(b *testing.B, measures []measure, names, dirs []string) {
 				for i, name := range names {
 					slices.Sort(got[i])
 					if i > 0 {
-						b.ReportMetric(got[i][1]/got[0][1], name)
+						b.ReportMetric(got[i][rounds/2]/got[0][rounds/2], name)
 					}
-					b.Logf("%s: %.1f/s", name, got[i][1])
+					b.Logf("%s: %.1f/s", name, got[i][rounds/2])
 				}
 			}
 		})
