@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"appliance/lb/vip"
+	"appliance/raft/command"
 	"appliance/raft/hook"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
@@ -39,6 +40,9 @@ const (
 	// maxStandbys limits the agents that are candidates in a cloud: each gets a packet of its
 	// own for every advert.
 	maxStandbys = 8
+	// levelAgentHooks is the protocol level from which masters send adverts to agents. Below it
+	// an agent would never step back, so it ignores its hook.
+	levelAgentHooks = 6
 )
 
 func hasHook() bool {
@@ -54,7 +58,7 @@ func (c *Candidate) candidates() (out []*model.Node) {
 		case !n.Ingress || n.Status == model.NodeLeft:
 		case n.Role == model.RoleMaster:
 			out = append(out, n)
-		case n.Status == model.NodeReady && agents < maxStandbys:
+		case agents < maxStandbys: // also one that counts as down: it may not know that
 			out, agents = append(out, n), agents+1
 		}
 	}
@@ -71,15 +75,35 @@ func (c *Candidate) peers() (out []netip.Addr) {
 	return out
 }
 
-// checkCloud returns an error if this node would get no adverts without multicast.
-func (c *Candidate) checkCloud(addr netip.Addr, p priorities) error {
-	if addr.Is6() {
-		return model.Errorf(model.CodeInvalid, "the virtual address %s cannot be moved by the hook %s", addr, hookFile).
-			Because("for an IPv6 address the masters need multicast; without it each would hold the address").
-			Try("choose an IPv4 address with --vip, or remove the hook if the network has multicast")
+// checkHook returns an error if this node has a hook that cannot move an address.
+func checkHook(address string) *model.Error {
+	if addr, _ := netip.ParseAddr(address); !addr.Is6() || !hasHook() {
+		return nil
 	}
-	if p == standbys && !slices.ContainsFunc(c.candidates(), func(n *model.Node) bool { return n.ID == c.Node.ID }) {
+	return model.Errorf(model.CodeInvalid, "the virtual address %s cannot be moved by the hook %s", address, hookFile).
+		Because("for an IPv6 address the masters need multicast; without it each would hold the address").
+		Try("choose an IPv4 address with --vip, or remove the hook if the network has multicast")
+}
+
+// reportHook tells the doctor whether the hook is ignored for an address.
+func (c *Candidate) reportHook(address string) {
+	why := ""
+	if checkHook(address) != nil {
+		why = fmt.Sprintf("it is not run for %s: an IPv6 address needs multicast", address)
+	}
+	c.Report(hookPart, why, "choose an IPv4 address with appliance set --vip, or remove "+hookFile+" if the network has multicast")
+}
+
+// useHook has r send unicast adverts and run the hook, if this node has one that it may use. It
+// returns an error if this node would get no adverts without multicast.
+func (c *Candidate) useHook(r *router, p priorities) error {
+	switch {
+	case !hasHook() || r.addr.Is6():
+	case p == standbys && command.ClusterLevel(c.Store.Snapshot()) < levelAgentHooks:
+	case p == standbys && !slices.ContainsFunc(c.candidates(), func(n *model.Node) bool { return n.ID == c.Node.ID }):
 		return fmt.Errorf("it is not among the %d agents that get adverts", maxStandbys)
+	default:
+		r.Peers = c.peers
 	}
 	return nil
 }
@@ -116,7 +140,8 @@ func (c *Candidate) hold(ctx context.Context, r *router, since time.Time) {
 }
 
 // repeatHook runs the hook at once, after a failure, after another node has held the VIP,
-// too, and every hookEvery, until ctx ends.
+// too, and every hookEvery, until ctx ends. The last needs a majority of the masters: else both
+// sides of a partition would take the address in turn.
 func (c *Candidate) repeatHook(ctx context.Context, r *router) {
 	defer c.Report(hookPart, "", "")
 	for ctx.Err() == nil {
@@ -130,7 +155,7 @@ func (c *Candidate) repeatHook(ctx context.Context, r *router) {
 		}
 		c.Report(hookPart, why, "run it by hand to see why; visitors may not reach the address until it succeeds")
 		sleep.For(ctx, hookRetry)
-		for err == nil && ctx.Err() == nil && r.Status().Contests == contests && time.Now().Before(next) {
+		for err == nil && ctx.Err() == nil && r.Status().Contests == contests && (time.Now().Before(next) || !c.Members.HasMajority()) {
 			sleep.For(ctx, hookPoll)
 		}
 		sleep.For(ctx, 2*hookPoll) // a second holder kills its run meanwhile

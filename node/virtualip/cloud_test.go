@@ -45,6 +45,10 @@ type node struct {
 
 // newNode returns a node of a cluster whose other node is a master. With a script it has a hook.
 func newNode(t *testing.T, role model.Role, address, script string) *node {
+	return newNodeAt(t, levelAgentHooks, role, address, script)
+}
+
+func newNodeAt(t *testing.T, level int, role model.Role, address, script string) *node {
 	runtimetest.NeedsRoot(t)
 	ip := func(args string) {
 		if out, err := exec.Command(needs.Tool(t, "ip", "iproute2"), strings.Fields(args)...).CombinedOutput(); err != nil {
@@ -67,7 +71,7 @@ func newNode(t *testing.T, role model.Role, address, script string) *node {
 			t.Fatal(err)
 		}
 	}
-	n.cluster.Must(&command.InitCluster{Cluster: model.Cluster{ID: "house", VIP: address}})
+	n.cluster.Must(&command.InitCluster{Cluster: model.Cluster{ID: "house", VIP: address, Level: level}})
 	n.add("own", ownAddr, role)
 	n.add("other", otherAddr, model.RoleMaster)
 	cfg, quiet := config.Config{ID: "own", Name: "own", Role: role, Advertise: ownAddr, Ingress: true, VIP: address, Data: t.TempDir()}, slog.New(slog.DiscardHandler)
@@ -81,7 +85,7 @@ func newNode(t *testing.T, role model.Role, address, script string) *node {
 }
 
 func (n *node) add(id, addr string, role model.Role) {
-	n.cluster.Must(&command.RegisterNode{At: commandtest.Start, Node: model.Node{ID: id, Name: id, Role: role, Addr: addr, Status: model.NodeReady, Ingress: true}})
+	n.cluster.Must(&command.RegisterNode{At: commandtest.Start, Node: model.Node{ID: id, Name: id, Role: role, Addr: addr, Status: model.NodeReady, Ingress: true, Level: levelAgentHooks}})
 }
 
 // start runs the node until the end of the test.
@@ -169,7 +173,14 @@ func TestHookIsRepeated(t *testing.T) {
 	was := hookEvery
 	t.Cleanup(func() { hookEvery = was })
 	hookEvery = hookRetry
-	newNode(t, model.RoleMaster, vip4, logged).start().ran(2)
+	n := newNode(t, model.RoleMaster, vip4, logged).start()
+	n.ran(1)
+	time.Sleep(hookEvery + 20*hookPoll)
+	if got := n.written(); strings.Count(got, "\n") != 1 {
+		t.Fatalf("a master that is cut off takes the address back: %q", got)
+	}
+	n.add("other", otherAddr, model.RoleAgent) // this one is the majority now
+	n.ran(2)
 }
 
 // Scripts leave the request to the provider to another program.
@@ -221,5 +232,38 @@ func TestCandidatesOfACloudKnowEachOther(t *testing.T) {
 func TestCloudRefusesIPv6(t *testing.T) {
 	if err := newNode(t, model.RoleMaster, vip4, logged).Check(vip6); model.CodeOf(err) != model.CodeInvalid {
 		t.Errorf("got %v", err)
+	}
+}
+
+// Older versions accepted that.
+func TestMasterWithIPv6AndAHookStarts(t *testing.T) {
+	for _, address := range []string{vip6, "fd78::100"} { // the second is in no network of the machine
+		t.Run(address, func(t *testing.T) {
+			n := newNode(t, model.RoleMaster, address, logged).start()
+			n.until("it holds the address", func() bool { return n.Holds(10 * hookPoll) })
+			if why, _ := n.broken.Load(hookPart); !strings.Contains(fmt.Sprint(why), address) || n.written() != "" {
+				t.Errorf("the doctor is told %q, and the hook has written %q", why, n.written())
+			}
+		})
+	}
+}
+
+// The agent does not learn that it counts as down.
+func TestAgentThatIsDownGetsAdverts(t *testing.T) {
+	n := newNode(t, model.RoleMaster, vip4, logged)
+	n.add("agent", "10.77.0.10", model.RoleAgent)
+	n.cluster.Must(&command.SetNodeStatus{Node: "agent", Status: model.NodeDown, At: commandtest.Start})
+	if peers := n.peers(); len(peers) != 2 {
+		t.Errorf("adverts go to %v", peers)
+	}
+}
+
+// Older masters send it no adverts.
+func TestAgentOfAnOlderClusterRunsNoHook(t *testing.T) {
+	n := newNodeAt(t, levelAgentHooks-1, model.RoleAgent, vip4, logged).start()
+	n.until("it holds the address", func() bool { return n.Holder() == "own" })
+	time.Sleep(10 * hookPoll)
+	if got := n.written(); got != "" {
+		t.Errorf("the hook has written %q", got)
 	}
 }

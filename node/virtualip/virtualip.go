@@ -100,6 +100,7 @@ func New(c Config) (*Candidate, error) {
 		return nil, err
 	}
 	out.own.Store(r)
+	out.reportHook(c.Node.VIP)
 	if c.Continues {
 		return out, nil
 	}
@@ -123,6 +124,9 @@ func (c *Candidate) leads() bool { return c.Node.Ingress && c.Node.Role == model
 
 // Check returns an error if this node could not hold an address.
 func (c *Candidate) Check(address string) error {
+	if err := checkHook(address); err != nil {
+		return err
+	}
 	_, err := c.router(address, masters)
 	return err
 }
@@ -149,13 +153,7 @@ func (c *Candidate) router(address string, p priorities) (*router, error) {
 		Health: c.healthy, Log: c.Log,
 		Gone: func(ctx context.Context, holder netip.Addr) (gone, known bool) { return c.gone(ctx, holder, link) },
 	}}
-	if hasHook() {
-		if err := c.checkCloud(addr, p); err != nil {
-			return nil, err
-		}
-		r.Peers = c.peers
-	}
-	return r, nil
+	return r, c.useHook(r, p)
 }
 
 // placeOf returns an address with the prefix length of its network. Clouds may deliver packets
@@ -316,6 +314,7 @@ func (c *Candidate) follow(address string) error {
 		return nil
 	}
 	c.own.Store(nil)
+	c.reportHook(address)
 	if address != "" {
 		r, err := c.router(address, masters)
 		if err != nil {
