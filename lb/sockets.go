@@ -52,8 +52,8 @@ func (s *Sockets) ListenUDP(addr string) (*net.UDPConn, error) {
 	if f != nil {
 		c, err = net.FilePacketConn(f)
 		f.Close()
-	} else {
-		c, err = net.ListenPacket("udp", addr)
+	} else if c, err = net.ListenPacket("udp", addr); errors.Is(err, syscall.EADDRINUSE) {
+		c, err = net.ListenPacket("udp4", addr) // another program may have the port for IPv6 only
 	}
 	if err != nil {
 		return nil, err

@@ -111,3 +111,17 @@ func TestUDPService(t *testing.T) {
 		time.Sleep(20 * time.Millisecond)
 	}
 }
+
+func TestUDPPortThatIsTakenForIPv6Only(t *testing.T) {
+	other, err := net.ListenUDP("udp6", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer other.Close()
+	addr := net.UDPAddr{Port: other.LocalAddr().(*net.UDPAddr).Port}
+	c, err := new(Sockets).ListenUDP(addr.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Close()
+}
