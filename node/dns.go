@@ -32,7 +32,7 @@ func (n *Node) openDNS(context.Context) error {
 		return err
 	}
 	n.dns = srv
-	n.part("DNS", srv.Run)
+	n.lastPart("DNS", srv.Run)
 	if !n.cfg.DNS53 {
 		return nil
 	}
@@ -43,7 +43,7 @@ func (n *Node) openDNS(context.Context) error {
 			"stop what uses the port (ss -lunp shows it) and restart this node, or join with --dns=false")
 		return nil
 	}
-	n.part("DNS on 53", low.Run)
+	n.lastPart("DNS on 53", low.Run)
 	return nil
 }
 

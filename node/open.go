@@ -276,6 +276,7 @@ func (n *Node) openVolumes(context.Context) (err error) {
 		n.voter.OnLeadership(n.volumes.Lead)
 	}
 	n.part("volumes", n.volumes.Run)
+	n.lastPart("mounts", n.volumes.ServeMounts)
 	n.rpc.Handle("POST "+volumes.PathFiles, wire.MastersOnly(http.HandlerFunc(n.volumes.ServeFiles)))
 	n.rpc.Handle("GET "+volumes.PathBackup, wire.MastersOnly(http.HandlerFunc(n.volumes.ServeBackup)))
 	return nil
@@ -334,7 +335,9 @@ func (n *Node) openIngress(context.Context) (err error) {
 	}
 	n.part("VIP", n.vip.Run)
 	front = n.frontend()
+	n.served = make(chan struct{})
 	n.part("ingress", func(ctx context.Context) error {
+		defer close(n.served)
 		select {
 		case <-n.inherited: // until then another process serves the visitors
 			return n.serveVisitors(ctx, front)

@@ -114,7 +114,8 @@ type Node struct {
 	dialects   dialects
 	archives   *archives.Archives // masters only
 
-	parts []part // what Run runs, in the order of start
+	parts  []part        // what Run runs, in the order of start
+	served chan struct{} // closed when the part that serves visitors has ended; nil without ingress
 
 	// A node can be replaced by another process, see handOver.
 	before      *handover.Predecessor // that this process replaces; nil if it was started by itself
@@ -134,6 +135,22 @@ type part struct {
 
 func (n *Node) part(name string, run func(ctx context.Context) error) {
 	n.parts = append(n.parts, part{name, run})
+}
+
+// lastPart adds a part that containers need for the requests that a stop waits for. It ends after
+// the ingress, and has only the last state meanwhile.
+func (n *Node) lastPart(name string, run func(ctx context.Context) error) {
+	n.part(name, func(ctx context.Context) error {
+		own, end := context.WithCancel(context.WithoutCancel(ctx))
+		defer end()
+		defer context.AfterFunc(ctx, func() {
+			if n.served != nil {
+				<-n.served
+			}
+			end()
+		})()
+		return run(own)
+	})
 }
 
 // Run runs the node until ctx ends or a part fails. It takes over from another process if
@@ -179,6 +196,12 @@ func Run(ctx context.Context, cfg config.Config, version, level string, before *
 			return fmt.Errorf("%s: %w", p.name, err)
 		})
 	}
+	group.Go(func() error {
+		if <-ctx.Done(); asked.Err() != nil && n.replacement.Load() == nil {
+			n.drains.Earlier.Stop() // their connections get the same seconds as those of this process
+		}
+		return nil
+	})
 	err := bounded(ctx, stopGrace, group.Wait)
 	log.Info("node has stopped", "err", err)
 	job := n.replacement.Load()
@@ -188,8 +211,6 @@ func Run(ctx context.Context, cfg config.Config, version, level string, before *
 	case job != nil:
 		job.next.End()
 		job.answer(err)
-	case asked.Err() != nil:
-		n.drains.Earlier.Stop()
 	}
 	return err
 }

@@ -4,14 +4,22 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"os"
+	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"appliance/node/config"
+	"appliance/node/ingress"
+	"appliance/node/trust"
 	"appliance/raft"
 	"appliance/raft/model"
+	"appliance/raft/needs"
 )
 
 func TestAPartThatHangsDoesNotDelayTheEnd(t *testing.T) {
@@ -55,4 +63,71 @@ func TestFailedStartIsRecorded(t *testing.T) {
 	if got := config.ReadLastStop(run); got == nil || got.Error.Code != model.CodeNotFound {
 		t.Errorf("recorded: %+v", got)
 	}
+}
+
+// The requests that a stop waits for may need names and volumes.
+func TestStopThatWaitsForAVisitor(t *testing.T) {
+	needs.Root(t)
+	needs.Tool(t, "ip", "iproute2")
+	if os.Getenv(machineEnv) == "" {
+		t.Parallel()
+		if err := asMachine(t, "only").Run(); err != nil {
+			t.Fatal(err)
+		}
+		return
+	}
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	configure(t, "ip link add eth0 type veth peer name hub; ip link set hub up")
+	c := plugged(t, 1)
+	_, err := trust.Init(c, founding)
+	must(err)
+	var parts sync.WaitGroup
+	t.Cleanup(parts.Wait)
+	var hurried, ended atomic.Bool
+	parts.Go(func() {
+		_ = ingress.Earlier{Dir: earlierDir(c.Run)}.Serve(t.Context(), nil, func() { hurried.Store(true) })
+	})
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	parts.Go(func() {
+		defer ended.Store(true)
+		if err := Start(ctx, c.Data, c.Run, "v1", "error"); err != nil {
+			t.Error(err)
+		}
+	})
+	opens := func(network, addr string) bool {
+		conn, err := net.Dial(network, addr)
+		return err == nil && conn.Close() == nil
+	}
+	until := func(what string, ok func() bool) {
+		for end := time.Now().Add(busyLimit); !ok(); time.Sleep(50 * time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatal("not within the time limit:", what)
+			}
+		}
+	}
+	until("port 80 is open", func() bool { return opens("tcp", c.Advertise+":80") })
+	visitor, err := net.Dial("tcp", c.Advertise+":80")
+	must(err)
+	defer visitor.Close()
+	fmt.Fprint(visitor, "GET / HTTP/1.1\r\nHost: shop\r\n\r\n")
+	_, err = visitor.Read(make([]byte, 4096))
+	must(err)
+	fmt.Fprint(visitor, "POST / HTTP/1.1\r\nHost: shop\r\nContent-Length: 9\r\n\r\nhalf")
+	time.Sleep(200 * time.Millisecond)
+
+	stop()
+	until("the other parts end", func() bool { return !opens("unix", filepath.Join(c.Run, "api.sock")) })
+	time.Sleep(time.Second)
+	names, volumes := opens("tcp", "127.0.0.1:"+portDNS), opens("unix", filepath.Join(c.Run, "volumes.sock"))
+	if !names || !volumes || !hurried.Load() || ended.Load() {
+		t.Errorf("DNS: %v, volumes: %v, earlier processes are told: %v, ended: %v", names, volumes, hurried.Load(), ended.Load())
+	}
+	visitor.Close()
+	until("the node ends", ended.Load)
 }

@@ -99,11 +99,14 @@ func (v *Service) Serve(c net.Conn, p wire.Peer) {
 	}
 }
 
+// ServeMounts connects this node's mounts to the masters that serve them, until ctx ends.
+func (v *Service) ServeMounts(ctx context.Context) error {
+	return (&tunnel.Tunnel{Dial: v.dial, Log: v.Log}).Serve(ctx, v.listener)
+}
+
 // Run runs the background work until ctx ends.
 func (v *Service) Run(ctx context.Context) error {
-	t := &tunnel.Tunnel{Dial: v.dial, Log: v.Log}
 	all, ctx := errgroup.WithContext(ctx)
-	all.Go(func() error { return t.Serve(ctx, v.listener) })
 	all.Go(func() error { return v.run(ctx) })
 	all.Go(func() error { return v.serve(ctx) })
 	all.Go(func() error { return v.watchDisk(ctx) })
