@@ -3,6 +3,7 @@ package vip
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/binaryutil"
@@ -37,14 +38,18 @@ func (f filter) apply(link netlink.Link, addrs []netip.Prefix) error {
 			// Not before routing: connections that this machine only forwards, as those of its
 			// containers, have no socket here either.
 			Hooknum: nftables.ChainHookInput, Priority: nftables.ChainPriorityMangle})
+		rule := func(parts ...[]expr.Any) {
+			c.AddRule(&nftables.Rule{Table: t, Chain: chain, Exprs: slices.Concat(parts...)})
+		}
+		to := toOne
+		if len(f) > 1 {
+			to = toSeveral
+		}
 		for _, p := range addrs {
-			// Without a listed node that may have the connection, the kernel resets it.
-			verdict := expr.VerdictAccept
-			if len(f) > 1 {
-				verdict = expr.VerdictDrop
-			}
-			c.AddRule(&nftables.Rule{Table: t, Chain: chain, Exprs: append(append(unknown(p.Addr()), marked(p.Addr())...), &expr.Verdict{Kind: verdict})})
-			c.AddRule(&nftables.Rule{Table: t, Chain: chain, Exprs: append(append(unknown(p.Addr()), mark(p.Addr())...), f.send(link)...)})
+			ip := p.Addr()
+			rule(unknown(ip), marked(ip, toOne), []expr.Any{&expr.Verdict{Kind: expr.VerdictAccept}})
+			rule(unknown(ip), marked(ip, toSeveral), []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}})
+			rule(unknown(ip), mark(ip, to), f.send(link))
 		}
 	}
 	if err := c.Flush(); err != nil {
@@ -63,32 +68,37 @@ func (f filter) send(link netlink.Link) (out []expr.Any) {
 	return append(out, &expr.Verdict{Kind: expr.VerdictDrop})
 }
 
-// The mark is a DSCP for local use (RFC 2474 section 6, pool 2). It is in the first two
-// bytes of the header. Each mask has the other bits there.
-var (
-	dscp4, mask4 = []byte{0, 0xfc}, []byte{0xff, 0x03}
-	dscp6, mask6 = []byte{0x0f, 0xc0}, []byte{0xf0, 0x3f}
+// The marks are DSCPs for local use (RFC 2474 section 6, pool 2). They say whether another node
+// may have the connection. Only the sender knows: the filter of a receiver may be older.
+const (
+	toOne     uint16 = 59 // no: the kernel resets it
+	toSeveral uint16 = 63
 )
 
-// marked matches packets with the mark.
-func marked(ip netip.Addr) []expr.Any {
-	dscp := dscp6
+// dscpBits returns a mark as it is in the first two bytes of the header, and the other bits there.
+func dscpBits(ip netip.Addr, mark uint16) (dscp, others []byte) {
+	shift := 6
 	if ip.Is4() {
-		dscp = dscp4
+		shift = 2
 	}
+	return binaryutil.BigEndian.PutUint16(mark << shift), binaryutil.BigEndian.PutUint16(^(uint16(63) << shift))
+}
+
+// marked matches packets with a mark.
+func marked(ip netip.Addr, mark uint16) []expr.Any {
+	dscp, others := dscpBits(ip, mark)
 	return []expr.Any{
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: 0, Len: 2},
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 2, Mask: dscp, Xor: []byte{0, 0}},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 2, Mask: []byte{^others[0], ^others[1]}, Xor: []byte{0, 0}},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: dscp},
 	}
 }
 
-// mark sets the mark.
-func mark(ip netip.Addr) []expr.Any {
-	dscp, mask := dscp6, mask6
+// mark sets a mark.
+func mark(ip netip.Addr, to uint16) []expr.Any {
+	dscp, mask := dscpBits(ip, to)
 	write := &expr.Payload{OperationType: expr.PayloadWrite, SourceRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: 0, Len: 2}
 	if ip.Is4() {
-		dscp, mask = dscp4, mask4
 		write.CsumType, write.CsumOffset = expr.CsumTypeInet, 10
 	}
 	return []expr.Any{

@@ -274,3 +274,32 @@ func (h *host) container() *host {
 		"add table inet guests; add chain inet guests out { type nat hook postrouting priority srcnat; }; add rule inet guests out oifname eth0 masquerade")
 	return c
 }
+
+// A third holder forwards segments to both previous ones at once, before these know of it.
+// Neither may reset the connections of the other.
+func TestMoveToAThirdNodeCutsNoConnection(t *testing.T) {
+	l := newLink(t, "a", "b", "c", "client")
+	a, b, c := l.hosts["a"], l.hosts["b"], l.hosts["c"]
+	a.node(wireConfig{Priority: 200, Addr: vip4, NoPreempt: true})
+	wait(t, "first election", 5*time.Second, func() bool { return a.holds(vip4) })
+	b.node(wireConfig{Priority: 150, Addr: vip4, NoPreempt: true})
+	c.node(wireConfig{Priority: 50, Addr: vip4, NoPreempt: true})
+	time.Sleep(2 * servingEvery)
+	var all []*visits
+	for range 8 {
+		all = append(all, l.hosts["client"].visits(vip4))
+	}
+	for _, move := range [][2]*host{{a, b}, {b, c}} {
+		all[0].more(t)
+		move[0].signal(syscall.SIGUSR1) // its proxy does not serve
+		wait(t, "a move", 5*time.Second, func() bool { return move[1].holds(vip4) && !move[0].holds(vip4) })
+	}
+	all[0].more(t)
+	for _, v := range all {
+		v.mu.Lock()
+		if len(v.cut) > 0 {
+			t.Errorf("%d of %d connections: %v", len(v.cut), v.ended.Load(), v.cut)
+		}
+		v.mu.Unlock()
+	}
+}
