@@ -114,6 +114,10 @@ const (
 // holder's kernel may have answered a late ARP request.
 var announceAfter = []time.Duration{0, 100 * time.Millisecond, 400 * time.Millisecond, time.Second, 2 * time.Second, 4 * time.Second}
 
+// announceWait is how long the one of two holders that stays leaves the visitors to the other one, which goes on
+// serving them (lateVisitors). Until its packet filter has changed, it would reset their connections.
+const announceWait = 500 * time.Millisecond
+
 // announceEvery is the interval of announcements after that. They correct the
 // caches of hosts and switches after a replaced switch, or after a conflict
 // with another holder that was noticed on one side only.
@@ -499,9 +503,11 @@ func (c Settings) received(s State, e Event, now time.Time) (State, []Action) {
 			// to correct ARP caches.
 			return s, append([]Action{SendAdvert}, acts...)
 		default: // two holders: the other one steps down; correct ARP caches
-			s.announced, s.announceAt = 1, now.Add(announceAfter[1])
+			if s.announced > 0 {
+				s.announced, s.announceAt = 0, now.Add(announceWait)
+			}
 			s.advertAt = now.Add(c.Every)
-			return c.setWake(s, now), []Action{SendAdvert, Announce}
+			return c.setWake(s, now), []Action{SendAdvert}
 		}
 	}
 	return s, nil

@@ -161,7 +161,9 @@ func TestVisitorsReachTheRemainingHolder(t *testing.T) {
 				w.peers[1].mute, within = true, announceEvery
 			}
 			w.run(within)
-			if w.peers[1].holds || w.cache != first {
+			stays := w.peers[1].holds
+			w.run(announceWait) // meanwhile the second one serves them with the address hidden
+			if stays || w.peers[1].holds || w.cache != first {
 				t.Fatalf("healed %s %d ms later: the second node holds: %v, visitors know the first: %v", heals, after, w.peers[1].holds, w.cache == first)
 			}
 		}

@@ -303,3 +303,30 @@ func TestMoveToAThirdNodeCutsNoConnection(t *testing.T) {
 		v.mu.Unlock()
 	}
 }
+
+// A holder that was cut off does not know it, and still has the address when it is back.
+func TestHolderThatReturnsCutsNoConnection(t *testing.T) {
+	l := newLink(t, "a", "b", "client")
+	a, b := l.hosts["a"], l.hosts["b"]
+	a.node(wireConfig{Priority: 200, Addr: vip4, NoPreempt: true})
+	wait(t, "first election", 5*time.Second, func() bool { return a.holds(vip4) })
+	b.node(wireConfig{Priority: 100, Addr: vip4, NoPreempt: true})
+	time.Sleep(servingEvery)
+	l.ip(l.hub, "link set "+a.port+" nomaster")
+	wait(t, "a takeover", 5*time.Second, func() bool { return b.holds(vip4) })
+	var all []*visits
+	for range 8 {
+		all = append(all, l.hosts["client"].visits(vip4))
+	}
+	all[0].more(t)
+	l.ip(l.hub, "link set "+a.port+" master br0")
+	wait(t, "one holder", 5*time.Second, func() bool { return a.holds(vip4) && !b.holds(vip4) })
+	all[0].more(t)
+	for _, v := range all {
+		v.mu.Lock()
+		if len(v.cut) > 0 {
+			t.Errorf("%d of %d connections: %v", len(v.cut), v.ended.Load(), v.cut)
+		}
+		v.mu.Unlock()
+	}
+}
