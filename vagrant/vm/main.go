@@ -23,7 +23,7 @@ import (
 )
 
 // limit is for everything, on a machine with two cores.
-const limit = 40 * time.Minute
+const limit = 90 * time.Minute
 
 func main() {
 	if len(os.Args) != 3 || os.Args[1] != "test" && os.Args[1] != "bench" {
