@@ -2,14 +2,18 @@ package chaos
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
+	"syscall"
 	"time"
 
 	"appliance/node/api"
@@ -75,6 +79,11 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	if o.For < 0 || o.For > 24*time.Hour || o.For > 0 && o.For < 5*time.Second {
 		return nil, model.Errorf(model.CodeInvalid, "a run of %s is not possible", o.For).Try("--for takes from 5s to 24h")
 	}
+	claimed, err := claim(o.Dir)
+	if err != nil {
+		return nil, err
+	}
+	defer claimed.Close()
 	r := &run{o: o, rand: rand.New(rand.NewPCG(o.Seed, 2)), began: time.Now(), report: &Report{Seed: o.Seed}}
 	r.results = newResults(r.logf)
 	remove, err := r.openLab(ctx)
@@ -83,6 +92,20 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 		return nil, err
 	}
 	return r.runScenarios(ctx, list)
+}
+
+// claim keeps other runs out of a lab until it is closed or the process ends. They would write and delete the same keys,
+// which looks like lost writes.
+func claim(dir string) (io.Closer, error) {
+	abs, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, err
+	}
+	l, err := net.Listen("unix", fmt.Sprintf("@appliance-chaos-%x", sha256.Sum256([]byte(abs)))) // leaves no file behind
+	if errors.Is(err, syscall.EADDRINUSE) {
+		return nil, model.Errorf(model.CodeConflict, "the lab in %s cannot be used", dir).Because("another run of chaos uses it").Try("wait for its end, or name another lab with --dir and --name")
+	}
+	return l, err
 }
 
 func choose(names []string) (list []Scenario, err error) {
