@@ -138,28 +138,27 @@ func replacedFile(t *testing.T, a, b string) {
 	must(t, setLk(now, unix.F_WRLCK, 0, 0)) // the lock is on the old file
 }
 
-// The kernel's client renames a file that is removed or replaced while it is open ("silly rename"), and removes that name
-// when it is closed.
+// The kernel's client renames a file that is replaced while it is open ("silly rename"), and removes that name when it is
+// closed. For one that is removed it need not: the server keeps it (OPEN4_RESULT_PRESERVE_UNLINKED).
 func sillyRename(t *testing.T, a, b string) {
-	for _, remove := range []func() error{
-		func() error { return os.Remove(a + "/f") },
-		func() error {
-			return errors.Join(os.WriteFile(a+"/new", nil, 0o644), os.Rename(a+"/new", a+"/f"), os.Remove(a+"/f"))
-		},
-	} {
-		f, err := os.Create(a + "/f")
-		must(t, err)
-		must(t, remove())
-		names, err := os.ReadDir(a)
-		if err != nil || len(names) != 1 || !strings.HasPrefix(names[0].Name(), ".nfs") {
-			t.Fatalf("the directory has %v, %v", names, err)
-		}
+	removed, err := os.Create(a + "/removed")
+	must(t, err)
+	defer removed.Close()
+	replaced, err := os.Create(a + "/f")
+	must(t, err)
+	defer replaced.Close()
+	must(t, errors.Join(os.Remove(a+"/removed"), os.WriteFile(a+"/new", nil, 0o644), os.Rename(a+"/new", a+"/f")))
+	for _, f := range []*os.File{removed, replaced} {
 		_, err = f.WriteString("here")
 		must(t, errors.Join(err, f.Sync()))
-		wantContent(t, b+"/"+names[0].Name(), "here")
-		must(t, f.Close())
-		eventually(t, absent(b+"/"+names[0].Name()))
 	}
+	names, err := os.ReadDir(b)
+	if err != nil || len(names) != 2 || !strings.HasPrefix(names[0].Name(), ".nfs") || names[1].Name() != "f" {
+		t.Fatalf("the directory has %v, %v", names, err)
+	}
+	wantContent(t, b+"/"+names[0].Name(), "here")
+	must(t, replaced.Close())
+	eventually(t, absent(b+"/"+names[0].Name()))
 }
 
 // Other clients rename a removed file that is open, and then its directory cannot be removed.
