@@ -127,6 +127,18 @@ func (v *visits) more(t *testing.T) {
 	wait(t, "visits", 20*time.Second, func() bool { return v.ended.Load() >= begin+5 })
 }
 
+// noneCut fails the test if a visit has ended with an error.
+func noneCut(t *testing.T, all ...*visits) {
+	t.Helper()
+	for _, v := range all {
+		v.mu.Lock()
+		if len(v.cut) > 0 {
+			t.Errorf("%d of %d connections: %v", len(v.cut), v.ended.Load(), v.cut)
+		}
+		v.mu.Unlock()
+	}
+}
+
 // A planned move of the addresses cuts no connection, however long it lasts: neither if
 // the holder's proxy does not serve, nor if its process stops.
 func TestMovesCutNoConnection(t *testing.T) {
@@ -154,11 +166,7 @@ func TestMovesCutNoConnection(t *testing.T) {
 				b.node(wireConfig{Priority: 100, Addr: vip, NoPreempt: true})
 				time.Sleep(servingEvery)
 			}
-			v.mu.Lock()
-			defer v.mu.Unlock()
-			if len(v.cut) > 0 {
-				t.Errorf("%d of %d connections: %v", len(v.cut), v.ended.Load(), v.cut)
-			}
+			noneCut(t, v)
 		})
 	}
 }
@@ -245,11 +253,7 @@ func TestContainersOfABackupReachTheHolder(t *testing.T) {
 			wait(t, "a packet filter", 20*time.Second, b.filters)
 			v := b.container().visits(vip)
 			wait(t, "visits", 20*time.Second, func() bool { return v.ended.Load() >= 5 })
-			v.mu.Lock()
-			defer v.mu.Unlock()
-			if len(v.cut) > 0 {
-				t.Errorf("%d of %d connections: %v", len(v.cut), v.ended.Load(), v.cut)
-			}
+			noneCut(t, v)
 		})
 	}
 }
@@ -295,13 +299,7 @@ func TestMoveToAThirdNodeCutsNoConnection(t *testing.T) {
 		wait(t, "a move", 5*time.Second, func() bool { return move[1].holds(vip4) && !move[0].holds(vip4) })
 	}
 	all[0].more(t)
-	for _, v := range all {
-		v.mu.Lock()
-		if len(v.cut) > 0 {
-			t.Errorf("%d of %d connections: %v", len(v.cut), v.ended.Load(), v.cut)
-		}
-		v.mu.Unlock()
-	}
+	noneCut(t, all...)
 }
 
 // A holder that was cut off does not know it, and still has the address when it is back.
@@ -322,11 +320,5 @@ func TestHolderThatReturnsCutsNoConnection(t *testing.T) {
 	l.ip(l.hub, "link set "+a.port+" master br0")
 	wait(t, "one holder", 5*time.Second, func() bool { return a.holds(vip4) && !b.holds(vip4) })
 	all[0].more(t)
-	for _, v := range all {
-		v.mu.Lock()
-		if len(v.cut) > 0 {
-			t.Errorf("%d of %d connections: %v", len(v.cut), v.ended.Load(), v.cut)
-		}
-		v.mu.Unlock()
-	}
+	noneCut(t, all...)
 }

@@ -118,13 +118,7 @@ func TestRoutesOfAppFilesStay(t *testing.T) {
 // Older versions gave the default route to apps with such labels.
 func TestOpenReleaseGetsItsRulesWithTheNextChange(t *testing.T) {
 	for _, c := range [][3]string{{auth, withLogin, ""}, {`"traefik.frontend.auth.forward.address":"http://b"`, refused, "forwardauth"}} {
-		var doc map[string]any
-		dec := json.NewDecoder(strings.NewReader(web + `,"labels":{` + c[0] + `}}`))
-		dec.UseNumber()
-		if err := dec.Decode(&doc); err != nil {
-			t.Fatal(err)
-		}
-		spec, _ := parse(doc, "/test/a")
+		spec := labeled(t, c[0])
 		spec.Routes = spec.DefaultRoutes()
 		r := currentRig(t)
 		r.Deploy(t, *spec)
@@ -141,17 +135,24 @@ func TestRoutesOfOlderVersionsInAnyGroupFollowTheirLabels(t *testing.T) {
 		group + `,"HAPROXY_0_ENABLED":"false"`: "",
 		group + `,"HAPROXY_0_BACKEND_NETWORK_ALLOWED_ACL":"10.0.0.7"`: `[{"host":"a","allowIPs":["10.0.0.7"]}]`,
 	} {
-		var doc map[string]any
-		dec := json.NewDecoder(strings.NewReader(web + `,"labels":{` + group + `}}`))
-		dec.UseNumber()
-		if err := dec.Decode(&doc); err != nil {
-			t.Fatal(err)
-		}
-		spec, _ := parse(doc, "/test/a")
+		spec := labeled(t, group)
 		spec.Routes = []model.Route{{Host: "a"}}
 		r := currentRig(t)
 		r.Deploy(t, *spec)
 		r.put(`{"cpus":0.2}`, `[{"host":"a"}]`, "")
 		r.put(`{"labels":{`+labels+`}}`, want, "")
 	}
+}
+
+// labeled returns the spec of an app with labels, without the routes that they stand for.
+func labeled(t *testing.T, labels string) *model.AppSpec {
+	t.Helper()
+	var doc map[string]any
+	dec := json.NewDecoder(strings.NewReader(web + `,"labels":{` + labels + `}}`))
+	dec.UseNumber()
+	if err := dec.Decode(&doc); err != nil {
+		t.Fatal(err)
+	}
+	spec, _ := parse(doc, "/test/a")
+	return spec
 }
