@@ -33,11 +33,14 @@ type Access struct {
 }
 
 const (
-	// accessQueue holds the lines of accessPause at 80,000 requests a second.
+	// accessQueue holds the lines of 50 ms at 80,000 requests a second, for a disk that pauses.
 	accessQueue = 4 << 10
 	// accessPause is how long lines are collected before they are written: waking up for
 	// each would cost more than the line.
 	accessPause = 50 * time.Millisecond
+	// accessBatch ends that pause. Thousands of lines at once would take a core from requests
+	// for milliseconds.
+	accessBatch = 256
 )
 
 // An AccessLog writes JSON lines without delaying requests: when the writer
@@ -45,6 +48,7 @@ const (
 type AccessLog struct {
 	node  string
 	wake  chan struct{} // has an element when the first line is queued
+	full  chan struct{} // and when accessBatch are
 	mu    sync.Mutex
 	queue []Access // not yet written; guarded by mu, like the next two
 	drop  uint64   // lines since the last write that found the queue full
@@ -74,7 +78,7 @@ func (l *AccessLog) count(a *Access) {
 
 // NewAccessLog makes a log whose lines name the node; nothing is written until Run.
 func NewAccessLog(node string) *AccessLog {
-	return &AccessLog{node: node, wake: make(chan struct{}, 1), routes: map[routeKey]*[6]uint64{}}
+	return &AccessLog{node: node, wake: make(chan struct{}, 1), full: make(chan struct{}, 1), routes: map[routeKey]*[6]uint64{}}
 }
 
 func (l *AccessLog) add(a Access) {
@@ -85,12 +89,19 @@ func (l *AccessLog) add(a Access) {
 		l.drop++
 		return
 	case 0:
-		select {
-		case l.wake <- struct{}{}:
-		default:
-		}
+		signal(l.wake)
+	case accessBatch - 1:
+		signal(l.full)
 	}
 	l.queue = append(l.queue, a)
+}
+
+// signal gives c an element unless it has one.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
 }
 
 // take returns what is queued, and how many lines were lost. The next lines go to spare.
@@ -114,6 +125,7 @@ func (l *AccessLog) Run(ctx context.Context, w io.Writer) error {
 			pause.Reset(accessPause)
 			select {
 			case <-pause.C:
+			case <-l.full:
 			case <-ctx.Done():
 			}
 		case <-ctx.Done():

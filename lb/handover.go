@@ -81,10 +81,7 @@ func (q *handovers) pass(h handover) {
 	q.mu.Lock()
 	q.queue = append(q.queue, h)
 	q.mu.Unlock()
-	select {
-	case q.more <- struct{}{}:
-	default:
-	}
+	signal(q.more)
 }
 
 // next waits for a connection.
