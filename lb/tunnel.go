@@ -35,6 +35,8 @@ type tunnelEnd struct {
 	pipe *epoll.Pipe // with what is on its way there
 	bulk bool        // the last pieces were large
 	over bool        // nothing more comes
+
+	listed bool // in worker.small
 }
 
 // begin implements guest. Without a backend that is easy to reach, TCPServer serves the client.
@@ -101,11 +103,12 @@ func (e *tunnelEnd) Ready() {
 		t.target.healthy()
 		t.out.status, t.out.headAfter = http.StatusOK, max(1, t.w.Now().Sub(t.start))
 	}
-	if e.small() {
+	if !e.small() {
+		e.proceed()
+	} else if !e.listed { // Ready may be called twice in a round
+		e.listed = true
 		t.w.small = append(t.w.small, e)
-		return
 	}
-	e.proceed()
 }
 
 // small reports whether there is something to read, probably not much.
@@ -115,7 +118,13 @@ func (e *tunnelEnd) small() bool {
 
 // transfer moves the small pieces that have arrived in this turn: all at once, which costs less.
 func (w *worker) transfer() {
-	w.small = slices.DeleteFunc(w.small, func(e *tunnelEnd) bool { return e == nil || e.t.ended || !e.small() })
+	w.small = slices.DeleteFunc(w.small, func(e *tunnelEnd) bool {
+		if e == nil {
+			return true
+		}
+		e.listed = false
+		return e.t.ended || !e.small()
+	})
 	for _, e := range w.small {
 		w.transfers = append(w.transfers, epoll.Transfer{From: &e.Socket, To: &e.to.Socket})
 	}
@@ -273,7 +282,7 @@ func (t *tunnel) move() {
 	}
 	for i, e := range t.w.small {
 		if e != nil && e.t == t {
-			t.w.small[i] = nil
+			e.listed, t.w.small[i] = false, nil
 		}
 	}
 	fds := [2]int{t.client.Detach(), t.backend.Detach()}

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // sends writes size bytes of a sequence in random pieces, with pauses, and closes that side.
@@ -187,5 +189,31 @@ func TestTunnelPassesResets(t *testing.T) {
 			}
 			to.Close()
 		}
+	}
+}
+
+// Ready may be called without need. An end that is in a transfer twice could be used after its close.
+func TestTunnelIsTransferredOnceInARound(t *testing.T) {
+	w, err := newWorker(&engine{service: "svc"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(fds[1])
+	tun := &tunnel{w: w, opened: true}
+	tun.client.t, tun.client.to = tun, &tun.backend
+	if _, err := unix.Write(fds[1], []byte("hello")); err != nil {
+		t.Fatal(err)
+	}
+	if err := w.Add(&tun.client.Socket, fds[0], &tun.client); err != nil {
+		t.Fatal(err)
+	}
+	tun.client.Again()
+	w.After = w.Stop
+	if w.run(); len(w.small) != 1 {
+		t.Errorf("%d transfers after an event and another call", len(w.small))
 	}
 }
