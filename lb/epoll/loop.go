@@ -42,6 +42,7 @@ type Loop struct {
 	wake    Socket    // an eventfd
 	sockets []*Socket // by descriptor
 	turns   int32     // sockets so far
+	round   uint64    // counts the waits for events
 	busy    []*Socket // have more to do, but let others go first
 	resumed []*Socket // the last such list, to use its memory again
 	events  [256]unix.EpollEvent
@@ -56,8 +57,9 @@ type Loop struct {
 
 	load atomic.Int32 // see Load, times loadSpan
 
-	began, wall      time.Time
-	now, next, yield time.Duration // since began; no deadline is before next
+	began, wall time.Time
+	now, next   time.Duration // since began; no deadline is before next
+	period      moderation    // lasts for share
 
 	mu    sync.Mutex
 	calls []func()
@@ -70,7 +72,7 @@ func New() (*Loop, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &Loop{fd: fd, began: time.Now(), next: never}
+	l := &Loop{fd: fd, began: time.Now(), next: never, round: 1}
 	l.wall = l.began
 	wake, err := unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
 	if err == nil {
@@ -92,8 +94,9 @@ func (l *Loop) Run() {
 		}
 		l.now = time.Since(l.began)
 		l.wall = l.began.Add(l.now)
-		if load := l.load.Load(); int(load) != n*loadSpan {
-			l.load.Store(load + (int32(n*loadSpan)-load)/loadSpan)
+		l.round++
+		if load, now := l.load.Load(), int32((n+len(l.busy))*loadSpan); load != now {
+			l.load.Store(load + (now-load)/loadSpan)
 		}
 		for i := range l.events[:n] {
 			l.dispatch(&l.events[i])
@@ -105,9 +108,11 @@ func (l *Loop) Run() {
 		if l.now >= l.next {
 			l.expire()
 		}
-		if l.now-l.yield > share {
-			l.yield = l.now
+		if l.now-l.period.began > share {
+			l.period.next(l.now)
 			runtime.Gosched()
+		} else if len(l.busy) == 0 && l.period.pauses(n) {
+			sleep(pause)
 		}
 	}
 	l.mu.Lock()
@@ -142,7 +147,7 @@ func (l *Loop) Handlers() iter.Seq[Handler] {
 	}
 }
 
-// Load is how many sockets had an event at a time, on average of the last times: one if
+// Load is how many sockets had something to do at a time, on average of the last times: one if
 // the loop waits for events, many if they wait for it. It may be called from everywhere.
 func (l *Loop) Load() int { return int(l.load.Load() / loadSpan) }
 
@@ -196,6 +201,7 @@ func (l *Loop) dispatch(e *unix.EpollEvent) {
 	if s == nil || s.turn != e.Pad { // closed by an event before this one
 		return
 	}
+	l.period.count(&s.event, l.now)
 	const ends = unix.EPOLLHUP | unix.EPOLLERR
 	s.readable = s.readable || e.Events&(unix.EPOLLIN|unix.EPOLLRDHUP|ends) != 0
 	s.half = s.half || e.Events&(unix.EPOLLRDHUP|ends) != 0

@@ -1,16 +1,26 @@
 package epoll
 
-import "golang.org/x/sys/unix"
+import (
+	"cmp"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
 
 const (
 	// pipeSize is how much a Pipe can hold. The kernel needs memory only for what is in it.
 	pipeSize = 1 << 20
 	// slowSize is how much it gets for a receiver that has not just taken as much without waiting.
 	slowSize = 256 << 10
+	// packetSize is the most that TCP hands to Ethernet at once: 45 segments. See Socket.spaced.
+	packetSize = 45 * 1448
 )
 
 // A Pipe moves data from one socket to another within the kernel.
-type Pipe struct{ r, w, in int }
+type Pipe struct {
+	r, w, in int
+	spaced   bool // what is in it leaves packet by packet
+}
 
 // NewPipe makes a pipe, which Close releases.
 func NewPipe() (*Pipe, error) {
@@ -43,27 +53,52 @@ func (p *Pipe) Read(s, receiver *Socket, limit int64) (int64, error) {
 	if s.err != nil {
 		return 0, s.err
 	}
-	if !receiver.fast {
+	if receiver.taken < slowSize {
 		limit = min(limit, slowSize)
 	}
 	n, e := splice(s.fd, p.w, int(min(limit, pipeSize)))
 	n, err := s.got(n, 0, e) // less than was asked for may be a full pipe
-	p.in = n
+	p.in, p.spaced = n, n > 0 && receiver.spaced()
 	return int64(n), err
 }
 
 // Write moves what is in the pipe to s. After ErrWait it must be called again when s is ready.
 func (p *Pipe) Write(s *Socket) error {
 	for p.in > 0 {
-		n, err := splice(p.r, s.fd, p.in)
+		size := p.in
+		if p.spaced {
+			if s.wrote == s.loop.round {
+				s.Again()
+				return ErrWait
+			}
+			size = min(size, packetSize)
+		}
+		n, err := splice(p.r, s.fd, size)
 		if err != 0 {
-			if s.fast = false; err != ErrWait {
+			if s.taken = 0; err != ErrWait {
 				s.fail(err)
 			}
 			return err
 		}
 		p.in -= n
-		s.fast = s.fast || n >= slowSize
+		s.taken, s.wrote = min(s.taken+n, slowSize), s.loop.round
 	}
 	return nil
+}
+
+// spaced reports whether it is cheaper to write one packet in each round of the loop than all at once.
+//
+// With BBR the kernel starts a timer for each packet that waits behind another, which on a virtual
+// machine costs more than the packet. The work for other sockets is a pause that needs no timer.
+// That does not help if packets wait already: then the network is slower than the loop.
+func (s *Socket) spaced() bool {
+	if s.congestion == "" {
+		name, _ := unix.GetsockoptString(s.fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION) // fails if it is not TCP
+		s.congestion = cmp.Or(name, "none")
+	}
+	if !strings.HasPrefix(s.congestion, "bbr") {
+		return false
+	}
+	unsent, err := unix.IoctlGetUint32(s.fd, unix.SIOCOUTQNSD)
+	return err == nil && unsent <= 2*packetSize
 }

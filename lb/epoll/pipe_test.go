@@ -2,9 +2,15 @@ package epoll
 
 import (
 	"bytes"
+	"errors"
+	"io"
+	"maps"
 	"math"
 	"math/rand/v2"
+	"net"
+	"slices"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -75,4 +81,101 @@ func TestPipesHoldLittleForSlowReceivers(t *testing.T) {
 	if receive(); err != ErrWait || !bytes.Equal(got, sent) {
 		t.Errorf("got %d of %d bytes, or others: %v", len(got), len(sent), err)
 	}
+}
+
+// relay moves all from one socket to another, and notes how much it wrote in each round of the loop.
+type relay struct {
+	from, to Socket
+	pipe     *Pipe
+	written  map[uint64]int
+}
+
+func (r *relay) Expired() {}
+func (r *relay) Ready() {
+	for r.to.Open() {
+		if r.pipe.Empty() {
+			if _, err := r.pipe.Read(&r.from, &r.to, math.MaxInt64); err == ErrWait {
+				return
+			} else if err != nil {
+				r.to.Close()
+				return
+			}
+		}
+		before := r.pipe.in
+		err := r.pipe.Write(&r.to)
+		if r.written[r.to.loop.round] += before - r.pipe.in; err != nil {
+			return
+		}
+	}
+}
+
+// The loop comes back to a socket with BBR without an event of the kernel, until it has written all.
+func TestSocketsWithBBRGetOnePacketInARound(t *testing.T) {
+	for congestion, spaced := range map[string]bool{"bbr": true, "cubic": false} {
+		t.Run(congestion, func(t *testing.T) {
+			p, err := NewPipe()
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(p.Close)
+			l, r := start(t), &relay{pipe: p, written: map[uint64]int{}}
+			sent := make([]byte, 5*packetSize/2)
+			rand.NewChaCha8([32]byte{}).Read(sent)
+			source, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if n, err := unix.Write(source[0], sent); n != len(sent) {
+				t.Fatal(n, err)
+			}
+			unix.Close(source[0])
+			receiver, to := connection(t)
+			l.Do(func() {
+				if err := errors.Join(l.Add(&r.from, source[1], r), l.Add(&r.to, to, r)); err != nil {
+					t.Error(err)
+				}
+				r.to.congestion = congestion // not every kernel has both
+			})
+			if got, err := io.ReadAll(receiver); err != nil || !bytes.Equal(got, sent) {
+				t.Fatalf("got %d of %d bytes, or others: %v", len(got), len(sent), err)
+			}
+			most := make(chan int)
+			l.Do(func() { most <- slices.Max(slices.Collect(maps.Values(r.written))) })
+			if n := <-most; spaced != (n <= packetSize) {
+				t.Errorf("up to %d bytes in a round", n)
+			}
+		})
+	}
+}
+
+// connection returns both ends of a TCP connection with room for a few packets, one as a descriptor for a loop.
+func connection(t *testing.T) (net.Conn, int) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	c, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+	_ = c.SetDeadline(time.Now().Add(time.Minute))
+	accepted, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer accepted.Close()
+	raw, err := accepted.(*net.TCPConn).SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var own int
+	if cerr := raw.Control(func(fd uintptr) { own, err = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0) }); cerr != nil || err != nil {
+		t.Fatal(cerr, err)
+	}
+	if err := unix.SetsockoptInt(own, unix.SOL_SOCKET, unix.SO_SNDBUF, slowSize); err != nil {
+		t.Fatal(err)
+	}
+	return c, own
 }

@@ -26,11 +26,15 @@ type Socket struct {
 	readable bool
 	half     bool // the peer sends no more
 	dead     bool // and takes no more
-	fast     bool // it has taken much from a Pipe at once, and not made it wait since
 	err      error
 	queued   bool   // by Again
 	out      []byte // not written yet
 	deadline time.Duration
+	event    time.Duration // when the last one came
+
+	taken      int    // bytes from a Pipe since it has made one wait, up to slowSize
+	wrote      uint64 // the round of the loop in which it last took something
+	congestion string // control of TCP, once a Pipe has needed it
 }
 
 // Add puts a non-blocking descriptor on the loop, which owns it from now on, also
@@ -249,6 +253,7 @@ func (s *Socket) write(b []byte) (int, error) {
 func (s *Socket) put(n int, e syscall.Errno) (int, error) {
 	switch e {
 	case 0:
+		s.wrote = s.loop.round
 		return n, nil
 	case unix.EAGAIN:
 		return 0, nil
