@@ -2,6 +2,9 @@ module appliance
 
 go 1.26.6
 
+// Sockets of Multipath TCP refuse TCP_USER_TIMEOUT, by which dead peers are noticed.
+godebug multipathtcp=0
+
 require (
 	github.com/GehirnInc/crypt v0.0.0-20230320061759-8cc1b52080c5
 	github.com/anishathalye/porcupine v1.3.1

@@ -3,7 +3,6 @@ package lb
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -11,9 +10,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"appliance/lb/epoll"
-	"appliance/raft/shortage"
 
 	"golang.org/x/sys/unix"
 )
@@ -29,12 +25,14 @@ type engine struct {
 	patience time.Duration // for a complete request head
 	crowded  int           // the load from which on a worker gives clients away
 	slots    chan struct{} // one for each connection, also after a handover
-	listener net.Listener  // of which accept has a copy
+	port     *port
 	workers  []*worker
 	running  sync.WaitGroup
-	accept   epoll.Socket // on the first worker
-	err      error        // of the listener; before closed
-	close    func()
+
+	listeners int // that workers have got, see give
+
+	ending sync.Once
+	err    error // of a listener; before closed
 }
 
 // maxWorkers are enough for any network card. Each has connections of its own to the backends.
@@ -47,18 +45,17 @@ const (
 // start accepts the connections of l, with up to so many workers. It returns nil if that is
 // impossible.
 func (e *engine) start(l *limited, workers int) *engine {
-	tcp, _ := l.Listener.(*net.TCPListener)
-	p, _ := l.Listener.(*port)
-	if p != nil {
-		tcp = p.TCPListener
-	}
-	if tcp == nil {
+	switch l := l.Listener.(type) {
+	case *port:
+		e.port = l
+	case *net.TCPListener:
+		e.port = newPort(l)
+	default:
 		return nil
 	}
-	e.slots, e.listener = l.slots, l.Listener
+	e.slots = l.slots
 	e.more, e.closed = make(chan struct{}, 1), make(chan struct{})
-	e.close = sync.OnceFunc(func() { close(e.closed) })
-	fd, err := ownListener(tcp)
+	fds, err := e.port.own()
 	if err != nil {
 		return nil
 	}
@@ -69,9 +66,12 @@ func (e *engine) start(l *limited, workers int) *engine {
 		}
 		e.workers = append(e.workers, w)
 	}
-	if len(e.workers) == 0 || e.workers[0].Add(&e.accept, fd, e) != nil {
-		unix.Close(fd)
+	if len(e.workers) == 0 {
+		closeAll(fds)
 		return nil
+	}
+	for _, fd := range fds {
+		e.give(fd)
 	}
 	e.proxy.mu.Lock()
 	e.proxy.engines = append(e.proxy.engines, e)
@@ -79,60 +79,11 @@ func (e *engine) start(l *limited, workers int) *engine {
 	for _, w := range e.workers {
 		e.running.Go(w.run)
 	}
-	if p != nil && !p.acceptedBy(e.refuse) {
+	if !e.port.acceptedBy(e.refuse) {
 		e.refuse()
 	}
 	return e
 }
-
-// ownListener returns a copy of the listener that the Go runtime does not watch. Its
-// connections inherit the options.
-func ownListener(l *net.TCPListener) (fd int, err error) {
-	rc, err := l.SyscallConn()
-	if err != nil {
-		return 0, err
-	}
-	cerr := rc.Control(func(from uintptr) {
-		fd, err = unix.FcntlInt(from, unix.F_DUPFD_CLOEXEC, 0)
-		for _, o := range [...]struct{ level, name, value int }{
-			{unix.IPPROTO_TCP, unix.TCP_NODELAY, 1},
-			{unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1},
-			{unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, 15},
-			{unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, 15},
-			{unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(clientUnacked.Milliseconds())},
-		} {
-			_ = unix.SetsockoptInt(int(from), o.level, o.name, o.value) // optional
-		}
-	})
-	return fd, errors.Join(cerr, err)
-}
-
-// Ready accepts connections. It implements epoll.Handler.
-func (e *engine) Ready() {
-	for range acceptTurn {
-		fd, from, err := e.accept.Accept()
-		switch {
-		case err == nil:
-			e.admit(fd, from)
-		case err == epoll.ErrWait:
-			return
-		case shortage.Is(err):
-			e.accept.SetDeadline(acceptPause) // connections that end make room
-			return
-		case errors.Is(err, unix.EINVAL), errors.Is(err, unix.EBADF):
-			e.err = err
-			e.close()
-			return
-		} // others concern one connection
-	}
-	e.accept.Again()
-}
-
-// acceptTurn is how many connections are accepted before others have their turn.
-const acceptTurn = 64
-
-// Expired accepts again after a shortage.
-func (e *engine) Expired() { e.Ready() }
 
 // crowded is the load at which clients wait for half a millisecond. Below, one worker
 // needs less processor time for a request than several.
@@ -148,8 +99,8 @@ func (e *engine) relief(w *worker) *worker {
 	return nil
 }
 
-// admit gives a connection to the first worker that is not crowded.
-func (e *engine) admit(fd int, from netip.AddrPort) {
+// admit gives a connection that a worker has accepted to the first one, unless that is crowded.
+func (e *engine) admit(here *worker, fd int, from netip.AddrPort) {
 	select {
 	case e.slots <- struct{}{}:
 	default: // full: reset it at once instead of letting the client wait
@@ -158,7 +109,9 @@ func (e *engine) admit(fd int, from netip.AddrPort) {
 		return
 	}
 	e.proxy.visitors.Add(1)
-	if e.proxy.trusts(from.Addr()) { // it may begin with a PROXY header, and says who the visitor is
+	// Not at the listener: one for Multipath TCP, as older releases hand over, refuses this option (Linux 7.3).
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(clientUnacked.Milliseconds())) // optional
+	if e.proxy.trusts(from.Addr()) {                                                                       // it may begin with a PROXY header, and says who the visitor is
 		e.pass(handover{fd: fd})
 		return
 	}
@@ -168,12 +121,14 @@ func (e *engine) admit(fd int, from netip.AddrPort) {
 	} else {
 		g = new(tunnel)
 	}
-	first := e.workers[0]
-	w := first
+	w := e.workers[0]
+	if w.Load() >= e.crowded {
+		w = here
+	}
 	if w.Load() >= e.crowded {
 		w = cmp.Or(e.relief(w), e.workers[rand.IntN(len(e.workers))])
 	}
-	if w.clients.Add(1); w == first { // this is its loop
+	if w.clients.Add(1); w == here {
 		w.begin(g, fd, e.patience)
 	} else {
 		w.take(g, fd, e.patience)
@@ -203,30 +158,24 @@ func (e *engine) Accept() (net.Conn, error) {
 
 // Close ends Accept.
 func (e *engine) Close() error {
-	e.close()
+	e.end(nil)
 	return nil
 }
 
-func (e *engine) Addr() net.Addr { return e.listener.Addr() }
+// end makes Accept return an error.
+func (e *engine) end(err error) {
+	e.ending.Do(func() {
+		e.err = err
+		close(e.closed)
+	})
+}
+
+func (e *engine) Addr() net.Addr { return e.port.Addr() }
 
 // free counts a connection that has ended, wherever it was served.
 func (e *engine) free() {
 	<-e.slots
 	e.proxy.visitors.Add(-1)
-}
-
-// refuse returns when no more connections are accepted. Other processes may have the
-// listener, too, so that closing it does not take it off the loop.
-func (e *engine) refuse() {
-	done := make(chan struct{})
-	if e.workers[0].Do(func() {
-		defer close(done)
-		if e.accept.Open() {
-			unix.Close(e.accept.Detach())
-		}
-	}) {
-		<-done
-	}
 }
 
 // reap closes idle connections to targets that get no more requests.
@@ -241,8 +190,7 @@ func (e *engine) drain(ctx context.Context) {
 	e.proxy.mu.Lock()
 	e.proxy.engines = slices.DeleteFunc(e.proxy.engines, func(o *engine) bool { return o == e })
 	e.proxy.mu.Unlock()
-	e.refuse()
-	e.listener.Close()
+	e.port.Close()
 	for _, w := range e.workers { // after the last connection that it gets
 		w.Do(w.stop)
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"strconv"
 	"sync"
 	"syscall"
 	"time"
@@ -37,10 +38,22 @@ func (s *Sockets) Listen(addr string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &port{TCPListener: l.(*net.TCPListener), closed: make(chan struct{})}
+	p := newPort(l.(*net.TCPListener))
+	for i := 0; ; i++ {
+		if f, _, _ = s.take("tcp", further(addr, i)); f == nil {
+			break
+		}
+		if l, err := net.FileListener(f); err == nil { // else its connections are reset, and later ones go to the others
+			p.more = append(p.more, l.(*net.TCPListener))
+		}
+		f.Close()
+	}
 	s.keep(name, p)
 	return p, nil
 }
+
+// further returns the name of one of the listeners that a port has besides its first.
+func further(name string, i int) string { return name + " " + strconv.Itoa(i) }
 
 // ListenUDP returns a socket for the datagrams of an address such as ":53".
 func (s *Sockets) ListenUDP(addr string) (*net.UDPConn, error) {
@@ -113,7 +126,13 @@ func (s *Sockets) Release() map[string]*os.File {
 		}
 		switch c := c.(type) {
 		case *port:
-			c.release()
+			for i, f := range c.release() {
+				if out[name] == nil { // the next process could not open the port
+					f.Close()
+				} else {
+					out[further(name, i)] = f
+				}
+			}
 		case *net.UDPConn:
 			_ = c.SetReadDeadline(time.Unix(1, 0)) // answers can still be sent
 		}
@@ -140,13 +159,16 @@ func duplicate(c syscall.Conn, name string) (*os.File, error) {
 // port is a listener that can be released: then Accept waits until it is closed.
 type port struct {
 	*net.TCPListener
-	end    sync.Once
 	closed chan struct{}
 
 	mu       sync.Mutex
+	more     []*net.TCPListener // of the same address, for the workers of an engine
 	released bool
+	ended    bool
 	refuse   func() // of the engine that accepts in its place
 }
+
+func newPort(l *net.TCPListener) *port { return &port{TCPListener: l, closed: make(chan struct{})} }
 
 // acceptedBy names the function that ends accepting by an engine. It returns false if the
 // port is released already.
@@ -157,18 +179,37 @@ func (p *port) acceptedBy(refuse func()) bool {
 	return !p.released
 }
 
-func (p *port) release() {
+// release returns copies of the listeners besides the first.
+func (p *port) release() (more []*os.File) {
 	p.mu.Lock()
 	p.released = true
 	refuse := p.refuse
+	for _, l := range p.more {
+		if f, err := duplicate(l, "listener"); err == nil {
+			more = append(more, f)
+		}
+	}
+	p.closeMore()
 	p.mu.Unlock()
 	if refuse != nil {
 		refuse()
 	}
 	p.TCPListener.Close()
+	return more
+}
+
+// closeMore is called with mu held.
+func (p *port) closeMore() {
+	for _, l := range p.more {
+		l.Close()
+	}
+	p.more = nil
 }
 
 func (p *port) Accept() (net.Conn, error) {
+	p.mu.Lock()
+	p.closeMore() // without an engine nobody would accept their connections
+	p.mu.Unlock()
 	c, err := p.TCPListener.Accept()
 	p.mu.Lock()
 	released := p.released
@@ -179,7 +220,18 @@ func (p *port) Accept() (net.Conn, error) {
 	return c, err
 }
 
+// Close returns when the port is free.
 func (p *port) Close() error {
-	p.end.Do(func() { close(p.closed) })
+	p.mu.Lock()
+	if !p.ended {
+		p.ended = true
+		close(p.closed)
+	}
+	p.closeMore()
+	refuse := p.refuse
+	p.mu.Unlock()
+	if refuse != nil {
+		refuse()
+	}
 	return p.TCPListener.Close()
 }

@@ -18,6 +18,8 @@ type worker struct {
 	clients  atomic.Int32 // also those on their way to it
 	stopping bool
 
+	acceptors []*acceptor // several if the previous process had more workers
+
 	idle  map[*target]*idleConns
 	free  [][]byte // buffers for requests
 	pipes []*epoll.Pipe
