@@ -128,7 +128,7 @@ bench-start: ## compare the start of a container, and connections to apps by nam
 # The timers of BBR cost more than a proxy does, so large answers are also measured with the default of Linux, CUBIC.
 bench-proxy: test-deps ## compare the processor time of the proxy for a request with that of nginx and HAProxy (root)
 	@echo "congestion control: $$(cat /proc/sys/net/ipv4/tcp_congestion_control)"
-	go test ./lb -run '^$$' -bench Peers -benchtime 1x
+	go test ./lb -run '^$$' -bench Peers -benchtime 1x -timeout 30m
 	@grep -qx cubic /proc/sys/net/ipv4/tcp_congestion_control || { echo "congestion control: cubic" && $(ROOT) env "PATH=$$PATH" unshare --net sh -c \
 	'ip link set lo up && ip route replace local 127.0.0.1 dev lo table local congctl cubic && go test ./lb -run "^$$" -bench "Peers/^(http|tcp)$$/1MiB" -benchtime 1x'; }
 

@@ -20,6 +20,7 @@ import (
 const (
 	peerClients = 48
 	peerRounds  = 7
+	goalRounds  = 21          // where there is a goal: the median of seven varies by a tenth
 	peerTime    = time.Second // for each proxy in a round
 )
 
@@ -55,7 +56,11 @@ func BenchmarkPeers(b *testing.B) {
 			all := append([]peer{startProxy(b, backend)}, peers(b, backend)...)
 			all = slices.DeleteFunc(all, func(p peer) bool { return l.addr(p) == "" })
 			cpu, late := map[string][]float64{}, map[string][]float64{}
-			for range b.N * peerRounds {
+			rounds := peerRounds
+			if l.goals != nil {
+				rounds = goalRounds
+			}
+			for range b.N * rounds {
 				for _, p := range all {
 					us, p99 := load{addr: l.addr(p), size: l.size, tls: l.tls, new: l.new}.measure(b, p)
 					cpu[p.name], late[p.name] = append(cpu[p.name], us), append(late[p.name], p99)
