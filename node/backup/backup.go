@@ -137,6 +137,19 @@ func lastComplete(all []restic.Snapshot, intact ...string) int {
 	return -1
 }
 
+// lastWith returns the index of the newest backup that neither lacks a part nor has it damaged, or -1.
+func lastWith(all []restic.Snapshot, part string) int {
+	for i, s := range slices.Backward(all) {
+		if !slices.Contains(describe(s).flawed(), part) {
+			return i
+		}
+	}
+	return -1
+}
+
+// flawed returns the parts that are missing or damaged.
+func (b Backup) flawed() []string { return slices.Concat(b.Missing, b.Damaged) }
+
 func describe(s restic.Snapshot) Backup {
 	b := Backup{ID: s.ID.String()[:8], Time: s.Time, Cluster: s.Hostname, ClusterID: origin(s)}
 	for _, tag := range s.Tags {
@@ -198,7 +211,18 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 		return b, nil
 	}
 	report("deleting old backups")
-	return b, s.prune(ctx, repo, keep)
+	if err := s.prune(ctx, repo, keep); err != nil {
+		stored := "backup " + b.ID + " was stored"
+		if b.Flaws() != "" {
+			stored += " (" + b.Flaws() + ")"
+		}
+		out := model.Errorf(model.CodeUnavailable, "%s, but old ones were not deleted", stored).Because("%v", err)
+		if known := new(model.Error); errors.As(p.explain(err), &known) {
+			out.Code, out.Fix = known.Code, known.Fix
+		}
+		return b, out
+	}
+	return b, nil
 }
 
 // failed records a failure for the doctor. Before the first backup the user is present, and may only have mistyped.
@@ -225,7 +249,8 @@ func (s *Service) record(ctx context.Context, c *command.RecordBackup) {
 }
 
 // prune deletes the oldest backups of this cluster until keep are left. It always leaves the newest one that lacks
-// nothing, and for each volume that is damaged there the newest one with that volume intact.
+// nothing, for each volume that is damaged there the newest one with that volume intact, and for each part that
+// the newest backup lacks or has damaged the last one that has it: a hook that always fails makes all incomplete.
 func (s *Service) prune(ctx context.Context, repo *restic.Repository, keep int) error {
 	return repo.Locked(ctx, true, func(ctx context.Context) error {
 		all, err := s.own(ctx, repo)
@@ -237,6 +262,9 @@ func (s *Service) prune(ctx context.Context, repo *restic.Repository, keep int) 
 			for _, volume := range describe(all[i]).Damaged {
 				needed = append(needed, lastComplete(all, volume))
 			}
+		}
+		for _, part := range describe(all[len(all)-1]).flawed() {
+			needed = append(needed, lastWith(all, part))
 		}
 		var old []restic.Snapshot
 		for i, b := range all[:len(all)-keep] {

@@ -429,6 +429,47 @@ func TestDamagedBackupsReplaceNoIntactOne(t *testing.T) {
 	}
 }
 
+func TestIncompleteBackupsKeepTheLastIntactVolume(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	m := newMaster(t, "m")
+	m.Must(&command.PutVolume{Volume: model.Volume{Name: "away", Primary: "gone"}})
+	m.volume(t, "shop", "text")
+	m.create(t, at, 1)
+	intact := m.create(t, at, 1)
+	m.damage(t, "shop")
+	m.create(t, at, 1)
+	last := m.create(t, at, 1)
+	if got, want := m.listed(t, at), []string{intact, last}; !slices.Equal(got, want) {
+		t.Errorf("there are %v, want %v", got, want)
+	}
+}
+
+func TestBackupIsNamedIfOldOnesCannotBeDeleted(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	m := newMaster(t, "m")
+	first := m.create(t, at, 1)
+	storage, err := at.storage()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer storage.Close()
+	reader, err := restic.Open(t.Context(), storage, at.Password)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var b Backup
+	err = reader.Locked(t.Context(), false, func(ctx context.Context) (err error) {
+		b, err = m.Create(ctx, at, 1, quiet)
+		return err
+	})
+	if err == nil || !strings.Contains(err.Error(), b.ID+" was stored, but old ones were not deleted") {
+		t.Errorf("the error is %v", err)
+	}
+	if got, want := m.listed(t, at), []string{first, b.ID}; !slices.Equal(got, want) {
+		t.Errorf("there are %v, want %v", got, want)
+	}
+}
+
 // listed returns the ids of the backups in a repository.
 func (m *master) listed(t *testing.T, at Place) (ids []string) {
 	t.Helper()
