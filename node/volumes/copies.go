@@ -149,7 +149,9 @@ func (v *Service) replace(ctx context.Context, vol *model.Volume, why string) er
 		go func() {
 			got, err := v.position(ctx, snap, id, vol)
 			found <- func() {
-				if err != nil {
+				if errors.Is(err, errReplaced) {
+					v.replaced.Store(vol.Identity(), vol.Term)
+				} else if err != nil {
 					v.Log.Warn("a master with a copy of a volume does not answer", "volume", vol.Name, "node", id, "err", err)
 				} else if best == "" || got.Epoch > at.Epoch || got.Epoch == at.Epoch && got.LSN > at.LSN {
 					best, at = id, got
@@ -179,6 +181,8 @@ func (v *Service) move(ctx context.Context, c *command.MoveVolume) error {
 	return err
 }
 
+var errReplaced = errors.New("another master serves the volume already")
+
 // position returns the end of the log of a master's copy, which does not change for a while then.
 func (v *Service) position(ctx context.Context, snap *state.Snapshot, node string, vol *model.Volume) (at store.Position, err error) {
 	if node == v.Node.ID {
@@ -200,6 +204,9 @@ func (v *Service) position(ctx context.Context, snap *state.Snapshot, node strin
 		return at, err
 	}
 	defer resp.Body.Close()
+	if resp.StatusCode == http.StatusConflict {
+		return at, errReplaced
+	}
 	if resp.StatusCode != http.StatusOK {
 		return at, fmt.Errorf("it answers %s", resp.Status)
 	}
@@ -212,7 +219,7 @@ func (v *Service) ServePosition(w http.ResponseWriter, r *http.Request) {
 	id := r.URL.Query().Get("id")
 	term, err := strconv.ParseUint(r.URL.Query().Get("term"), 10, 64) // older releases send none
 	if vol := identified(v.Store.Snapshot(), id); err == nil && vol != nil && vol.Term > term {
-		http.Error(w, "another master serves the volume already", http.StatusConflict)
+		http.Error(w, errReplaced.Error(), http.StatusConflict)
 		return
 	}
 	at, err := v.server.Position(id)
@@ -375,7 +382,7 @@ func (v *Service) watchDisk(ctx context.Context) error {
 		v.faulty.Store(&faults)
 		for _, id := range v.server.Serving() {
 			vol, err := identified(snap, id), v.server.Err(id)
-			if vol == nil || err == nil || len(vol.InSync) < 2 {
+			if vol == nil || err == nil || len(vol.InSync) < 2 || v.wasReplaced(vol) {
 				continue
 			}
 			if err = v.replace(ctx, vol, fmt.Sprintf("%s cannot serve it: %v", v.Node.Name, err)); err != nil {

@@ -175,6 +175,7 @@ func TestOutdatedMasterStopsNoCopy(t *testing.T) {
 		return nil
 	}
 	old := complete()
+	outdated := c.Store.Snapshot()
 	c.Must(&command.MoveVolume{Name: "data", Epoch: old.Epoch, Primary: "id-mm2", InSync: members[1:2], Members: members})
 	now := complete()
 	if _, err := all["mm1"].position(t.Context(), c.Store.Snapshot(), "id-mm3", old); err == nil {
@@ -182,5 +183,12 @@ func TestOutdatedMasterStopsNoCopy(t *testing.T) {
 	}
 	if _, err := all["mm1"].position(t.Context(), c.Store.Snapshot(), "id-mm3", now); err != nil {
 		t.Error(err)
+	}
+	if err := all["mm1"].replace(t.Context(), old, "its disk is full"); err != nil {
+		t.Fatal(err)
+	}
+	all["mm1"].noteFailure(old.Identity(), errors.New("the disk is full"))
+	if faults := all["mm1"].faults(outdated); len(faults) > 0 {
+		t.Errorf("the previous primary reports %v", faults)
 	}
 }

@@ -44,6 +44,7 @@ func (v *Service) remember(identity string) {
 // forget is called for a volume that was removed.
 func (v *Service) forget(identity string) error {
 	v.failures.Delete(identity)
+	v.replaced.Delete(identity)
 	return os.RemoveAll(v.mark(identity))
 }
 
@@ -83,10 +84,16 @@ func (v *Service) failure(identity string) (why, fix string) {
 	return err.Error(), "see whether the disk works and has space: dmesg, df; then: systemctl restart appliance"
 }
 
+// wasReplaced reports whether other masters know of a later primary of a volume. With a full disk this one cannot store that.
+func (v *Service) wasReplaced(vol *model.Volume) bool {
+	term, ok := v.replaced.Load(vol.Identity())
+	return ok && term == vol.Term
+}
+
 // faults returns the volumes that this master should serve, but cannot.
 func (v *Service) faults(snap *state.Snapshot) (out []doctor.VolumeFault) {
 	for vol := range served(snap) {
-		if vol.Primary != v.Node.ID {
+		if vol.Primary != v.Node.ID || v.wasReplaced(vol) {
 			v.failures.Delete(vol.Identity())
 		} else if why, fix := v.failure(vol.Identity()); why != "" {
 			out = append(out, doctor.VolumeFault{Name: vol.Name, Why: why, Fix: fix})
@@ -113,7 +120,7 @@ const maxStatus = 4 << 20
 func (v *Service) ServeStatus(w http.ResponseWriter, _ *http.Request) {
 	out := map[string]model.VolumeStatus{}
 	for vol := range served(v.Store.Snapshot()) {
-		if vol.Primary != v.Node.ID {
+		if vol.Primary != v.Node.ID || v.wasReplaced(vol) {
 			continue
 		}
 		if why, _ := v.failure(vol.Identity()); why != "" { // then Stats may hang

@@ -46,6 +46,7 @@ type Service struct {
 	leaving atomic.Bool                          // no volume is served any more
 
 	failures sync.Map // identity -> why this master could not begin to serve the volume
+	replaced sync.Map // identity -> a term of which other masters have said that it is over
 
 	mounting   singleflight.Group // of other NFS servers
 	unmounting sync.Mutex         // held while unused ones are unmounted
