@@ -181,7 +181,8 @@ func (a *app) chaosRunCmd() *cobra.Command {
 		Long: `Run scenarios under load, and verify the cluster's guarantees during and after them:
 
   - no acknowledged write is lost, and the key-value store is linearizable
-  - faults of masters cause no I/O error on volumes, and restart no app
+  - apps that write to volumes get no I/O error, and are not restarted, when masters
+    are killed, paused, cut off or have a faulty disk
   - the loss of a volume's master stalls writes for 3 s in the median, 10 s at worst
   - a task has one owner, and no container runs twice
   - no node is over-committed

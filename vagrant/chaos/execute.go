@@ -44,7 +44,10 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 	if sc.only(move) || sc.only(losses...) {
 		var err error
 		if mixed, err = r.startVisitors(ctx, sc, length); err != nil {
-			return err
+			if ctx.Err() == nil { // the results so far are still worth a report
+				r.results.violate(targetRule, "%s was not run: %v", sc.Name, err)
+			}
+			return ctx.Err()
 		}
 		defer mixed.stop()
 	}
@@ -131,6 +134,9 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		r.calm = time.Since(r.began)
 	}
 	p.Clients = r.load.stats.swap()
+	if gap := volumeGap(p.Clients); p.Faults > 0 && sc.replacesMasters() && gap > worstStall { // also when they return
+		r.results.violate(stallRule, "%s: writes stalled for %s", sc.Name, gap.Round(time.Millisecond))
+	}
 	if mixed != nil {
 		mixed.check(r.results, sc, done, &p)
 	}

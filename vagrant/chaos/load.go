@@ -137,6 +137,7 @@ func (l *load) note(vip string) func(ctx context.Context) error {
 		v, full := l.writer, len(l.notes) >= maxNotes
 		l.notesMu.Unlock()
 		if full {
+			l.stats.rest("note")
 			return errSkip
 		}
 		if v == nil {

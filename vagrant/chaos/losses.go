@@ -33,6 +33,9 @@ func (r *run) lose(ctx context.Context, st Step) (Active, error) {
 	r.awaitRecovery(ctx) // from the previous loss
 	victim, err := r.gather(ctx, st.On)
 	if err != nil {
+		if ctx.Err() == nil { // otherwise the run would pass with fewer losses
+			r.results.violate(targetRule, "the volumes are not ready for the next loss: %v", err)
+		}
 		return Active{}, err
 	}
 	r.load.swapStall()
@@ -56,6 +59,11 @@ func (r *run) lose(ctx context.Context, st Step) (Active, error) {
 	r.heal(ctx)
 	a.Until = time.Now()
 	return a, nil
+}
+
+// replacesMasters reports whether all steps are carried out by lose.
+func (sc Scenario) replacesMasters() bool {
+	return !slices.ContainsFunc(sc.Steps, func(st Step) bool { return !st.Replaced })
 }
 
 // servedWithout returns an error while a master serves a volume, as another one sees it.

@@ -138,7 +138,7 @@ func (r *Report) Text() string {
 	}
 	fmt.Fprintln(w, "\nCLIENT\tREQUESTS\tFAILED\tLONGEST OUTAGE\tSLOWEST SUCCESS\tFIRST ERROR")
 	for _, t := range r.Clients {
-		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\t%.60s\n", t.Client, t.Requests, t.Failed, ms(t.LongestGap), ms(t.Slowest), t.FirstError)
+		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\t%.60s\n", t.Client, t.Requests, t.Failed, ms(t.LongestGap), ms(t.Slowest), strings.Join(strings.Fields(t.FirstError), " "))
 	}
 	fmt.Fprintln(w, "\nINVARIANT\tCHECKS\tVIOLATIONS")
 	for _, rule := range r.Rules {

@@ -66,6 +66,13 @@ func (c *recorder) count(client string, began time.Time, err error) {
 	c.good[client] = now
 }
 
+// rest says that the time until a client's next request is no outage.
+func (c *recorder) rest(client string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.good, client)
+}
+
 // since returns the time since the last successful request of the clients whose names start with kind.
 func (c *recorder) since(kind string) time.Duration {
 	c.mu.Lock()
