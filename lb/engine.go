@@ -110,8 +110,8 @@ func (e *engine) admit(here *worker, fd int, from netip.AddrPort) {
 	}
 	e.proxy.visitors.Add(1)
 	// Not at the listener: one for Multipath TCP, as older releases hand over, refuses this option (Linux 7.3).
-	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(clientUnacked.Milliseconds())) // optional
-	if e.proxy.trusts(from.Addr()) {                                                                       // it may begin with a PROXY header, and says who the visitor is
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(clientUnacked.Milliseconds()))
+	if e.proxy.trusts(from.Addr()) { // it may begin with a PROXY header, and says who the visitor is
 		e.pass(handover{fd: fd})
 		return
 	}
