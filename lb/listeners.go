@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"net"
+	"os"
+	"sync"
 	"syscall"
 
 	"appliance/lb/epoll"
@@ -99,6 +101,86 @@ func (e *engine) refuse() {
 			<-done
 		}
 	}
+}
+
+// port is a listener that can be released: then Accept waits until it is closed.
+type port struct {
+	*net.TCPListener
+	closed chan struct{}
+
+	mu       sync.Mutex
+	more     []*net.TCPListener // of the same address, for the workers of an engine
+	released bool
+	ended    bool
+	refuse   func() // of the engine that accepts in its place
+}
+
+func newPort(l *net.TCPListener) *port { return &port{TCPListener: l, closed: make(chan struct{})} }
+
+// acceptedBy names the function that ends accepting by an engine. It returns false if the
+// port is released already.
+func (p *port) acceptedBy(refuse func()) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.refuse = refuse
+	return !p.released
+}
+
+// release returns copies of the listeners besides the first.
+func (p *port) release() (more []*os.File) {
+	p.mu.Lock()
+	p.released = true
+	refuse := p.refuse
+	for _, l := range p.more {
+		if f, err := duplicate(l, "listener"); err == nil {
+			more = append(more, f)
+		}
+	}
+	p.closeMore()
+	p.mu.Unlock()
+	if refuse != nil {
+		refuse()
+	}
+	p.TCPListener.Close()
+	return more
+}
+
+// closeMore is called with mu held.
+func (p *port) closeMore() {
+	for _, l := range p.more {
+		l.Close()
+	}
+	p.more = nil
+}
+
+func (p *port) Accept() (net.Conn, error) {
+	p.mu.Lock()
+	p.closeMore() // without an engine nobody would accept their connections
+	p.mu.Unlock()
+	c, err := p.TCPListener.Accept()
+	p.mu.Lock()
+	released := p.released
+	p.mu.Unlock()
+	if err != nil && released {
+		<-p.closed
+	}
+	return c, err
+}
+
+// Close returns when the port is free.
+func (p *port) Close() error {
+	p.mu.Lock()
+	if !p.ended {
+		p.ended = true
+		close(p.closed)
+	}
+	p.closeMore()
+	refuse := p.refuse
+	p.mu.Unlock()
+	if refuse != nil {
+		refuse()
+	}
+	return p.TCPListener.Close()
 }
 
 // another opens one more listener of the port, and returns what ownListener does for it.

@@ -129,18 +129,15 @@ func (s *Service) own(ctx context.Context, repo *restic.Repository) ([]restic.Sn
 
 // lastComplete returns the index of the newest backup that lacks nothing and has none of these volumes damaged, or -1.
 func lastComplete(all []restic.Snapshot, intact ...string) int {
-	for i, s := range slices.Backward(all) {
-		if b := describe(s); len(b.Missing) == 0 && !slices.ContainsFunc(b.Damaged, func(v string) bool { return slices.Contains(intact, v) }) {
-			return i
-		}
-	}
-	return -1
+	return newest(all, func(b Backup) bool {
+		return len(b.Missing) == 0 && !slices.ContainsFunc(b.Damaged, func(v string) bool { return slices.Contains(intact, v) })
+	})
 }
 
-// lastWith returns the index of the newest backup that neither lacks a part nor has it damaged, or -1.
-func lastWith(all []restic.Snapshot, part string) int {
+// newest returns the index of the newest backup that fits, or -1.
+func newest(all []restic.Snapshot, fits func(Backup) bool) int {
 	for i, s := range slices.Backward(all) {
-		if !slices.Contains(describe(s).flawed(), part) {
+		if fits(describe(s)) {
 			return i
 		}
 	}
@@ -264,7 +261,7 @@ func (s *Service) prune(ctx context.Context, repo *restic.Repository, keep int) 
 			}
 		}
 		for _, part := range describe(all[len(all)-1]).flawed() {
-			needed = append(needed, lastWith(all, part))
+			needed = append(needed, newest(all, func(b Backup) bool { return !slices.Contains(b.flawed(), part) }))
 		}
 		var old []restic.Snapshot
 		for i, b := range all[:len(all)-keep] {
