@@ -309,7 +309,8 @@ func TestHolderThatReturnsCutsNoConnection(t *testing.T) {
 	a.node(wireConfig{Priority: 200, Addr: vip4, NoPreempt: true})
 	wait(t, "first election", 5*time.Second, func() bool { return a.holds(vip4) })
 	b.node(wireConfig{Priority: 100, Addr: vip4, NoPreempt: true})
-	time.Sleep(servingEvery)
+	// It must not return at the moment of an announcement: then it takes the visitors before it can know of b.
+	time.Sleep(announceAfter[len(announceAfter)-1])
 	l.ip(l.hub, "link set "+a.port+" nomaster")
 	wait(t, "a takeover", 5*time.Second, func() bool { return b.holds(vip4) })
 	var all []*visits
