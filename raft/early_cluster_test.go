@@ -41,16 +41,7 @@ func TestFollowersAppendWhileTheLeaderWrites(t *testing.T) {
 // term never get another entry.
 func TestEntryThatOnlyTheLeaderCannotWrite(t *testing.T) {
 	t.Parallel()
-	c := rafttest.New(t, 3)
-	logs := map[*rafttest.Member]*refusingLog{}
-	for i, m := range c.Members {
-		m.Storage = func() (raft.Storage, error) {
-			s, err := rafttest.NewDisk(uint64(i)).Open()
-			logs[m] = &refusingLog{Storage: s}
-			return logs[m], err
-		}
-	}
-	c.Up()
+	c, logs := refusingCluster(t)
 	for i := range 2 {
 		lead, other := c.Leader(), c.Follower()
 		rafttest.Put(t, other.Node, "before")
@@ -66,6 +57,21 @@ func TestEntryThatOnlyTheLeaderCannotWrite(t *testing.T) {
 	}
 }
 
+// refusingCluster starts three masters with a refusingLog each.
+func refusingCluster(t *testing.T) (*rafttest.Cluster, map[*rafttest.Member]*refusingLog) {
+	c := rafttest.New(t, 3)
+	logs := map[*rafttest.Member]*refusingLog{}
+	for i, m := range c.Members {
+		disk := rafttest.NewDisk(uint64(i))
+		m.Storage = func() (raft.Storage, error) {
+			s, err := disk.Open()
+			logs[m] = &refusingLog{Storage: s}
+			return logs[m], err
+		}
+	}
+	return c.Up(), logs
+}
+
 // refusingLog is a storage that fails all writes of the log while refuse is set.
 type refusingLog struct {
 	raft.Storage
@@ -77,4 +83,36 @@ func (l *refusingLog) StoreLogs(logs []*hraft.Log) error {
 		return syscall.EIO
 	}
 	return l.Storage.StoreLogs(logs)
+}
+
+// hashicorp/raft would pause from 10 s to 20 s after the first append that fails.
+func TestFollowerGetsEntriesSoonAfterALongFault(t *testing.T) {
+	t.Parallel()
+	for fault, set := range map[string]func(m *rafttest.Member, log *refusingLog, on bool){
+		"full disk": func(_ *rafttest.Member, log *refusingLog, on bool) { log.refuse.Store(on) },
+		"stopped": func(m *rafttest.Member, _ *refusingLog, on bool) {
+			if on {
+				_ = m.Stop(false)
+			} else {
+				m.Start()
+			}
+		},
+	} {
+		t.Run(fault, func(t *testing.T) {
+			t.Parallel()
+			c, logs := refusingCluster(t)
+			lead, other := c.Leader(), c.Follower()
+			set(other, logs[other], true)
+			var index uint64
+			for end := time.Now().Add(12 * time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+				index = rafttest.Put(t, lead.Node, "during")
+			}
+			set(other, logs[other], false)
+			back := time.Now()
+			rafttest.Eventually(t, "entry on the follower", func() bool { return other.Node.Replica().Applied() >= index })
+			if took := time.Since(back); took > 5*time.Second {
+				t.Errorf("it gets entries after %s", took)
+			}
+		})
+	}
 }

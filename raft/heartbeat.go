@@ -44,6 +44,9 @@ type heartbeat struct {
 // grace longer raft is told that the follower has answered. Only raft's lease relies on that: reads count real responses
 // (Node.readHere).
 func (t *transport) heartbeat(id hraft.ServerID, target hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
+	if t.deposed() { // the follower would believe in this leader, and refuse its vote to the next one
+		return errDeposed
+	}
 	t.mu.Lock()
 	if t.leaderTerm != args.Term {
 		t.leaderTerm, t.leaderSince = args.Term, time.Now()

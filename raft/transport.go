@@ -17,6 +17,7 @@ import (
 	hclog "github.com/hashicorp/go-hclog"
 	hraft "github.com/hashicorp/raft"
 
+	"appliance/raft/sleep"
 	"appliance/raft/wire"
 )
 
@@ -24,6 +25,8 @@ const (
 	poolConns = 3
 	// rpcTimeout bounds one append or vote. After it raft tries again on a new connection.
 	rpcTimeout = 2 * time.Second
+	// refusalPause follows an append that a follower could not store, in place of raft's own pause: see awaitReturn.
+	refusalPause = 500 * time.Millisecond
 )
 
 // stream gives raft connections of package wire.
@@ -112,6 +115,7 @@ type transport struct {
 	leaderTerm  uint64 // the term in which this node sends heartbeats
 	leaderSince time.Time
 
+	raft    atomic.Pointer[hraft.Raft] // nil until it has started
 	own     *candidacy
 	contact *contact
 	grace   atomic.Int64           // see heartbeat; nanoseconds
@@ -172,7 +176,41 @@ func (t *transport) AppendEntries(id hraft.ServerID, target hraft.ServerAddress,
 	if args.PrevLogEntry == 0 && len(args.Entries) == 0 && args.LeaderCommitIndex == 0 {
 		return t.heartbeat(id, target, args, resp)
 	}
-	return t.append(id, target, args, resp)
+	err := t.append(id, target, args, resp)
+	switch {
+	case err != nil:
+		t.awaitReturn(id, args.Term)
+	case !resp.Success && !resp.NoRetryBackoff && resp.Term <= args.Term: // it cannot store the entries
+		time.Sleep(refusalPause)
+		resp.NoRetryBackoff = true
+	}
+	return err
+}
+
+// awaitReturn returns when a server that could not be reached answers heartbeats, or gets no entries from this node any
+// more. hashicorp/raft 1.7.3 doubles its pause after each failed append, up to 10 s, and nothing ends that pause: a master
+// that has returned would get no entries for so long, although a majority may depend on it.
+func (t *transport) awaitReturn(id hraft.ServerID, term uint64) {
+	for failed := time.Now(); t.lastAnswered(id).Before(failed) && t.replicates(id, term); {
+		select {
+		case <-time.After(sleep.Next(heartbeatEvery)):
+		case <-t.done:
+			return
+		}
+	}
+}
+
+// deposed reports whether this node is known not to be the leader. Raft's goroutines for followers may last longer.
+func (t *transport) deposed() bool {
+	r := t.raft.Load()
+	return r != nil && r.State() != hraft.Leader
+}
+
+// replicates reports whether this node is the leader of a term, and the server one of its followers.
+func (t *transport) replicates(id hraft.ServerID, term uint64) bool {
+	r := t.raft.Load()
+	return r != nil && r.State() == hraft.Leader && t.own.leads(term) &&
+		slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s hraft.Server) bool { return s.ID == id })
 }
 
 // RequestVote implements hraft.Transport.
@@ -196,7 +234,11 @@ func (t *transport) InstallSnapshot(id hraft.ServerID, target hraft.ServerAddres
 	if !t.own.leads(args.Term) {
 		return errDeposed
 	}
-	return t.NetworkTransport.InstallSnapshot(id, t.at(id, target), args, resp, data)
+	err := t.NetworkTransport.InstallSnapshot(id, t.at(id, target), args, resp, data)
+	if err != nil {
+		t.awaitReturn(id, args.Term)
+	}
+	return err
 }
 
 // TimeoutNow implements hraft.Transport.
