@@ -65,9 +65,12 @@ type delegation struct {
 	sent   int                  // of them
 	turn   chan struct{}        // closed when the last batch is on its way, see send; nil: there is none
 	next   uint32               // number of the next change
-	done   uint32               // the server has executed all changes before this one
+	done   uint32               // all changes before this one have a reply
+	ahead  map[uint32]uint32    // later changes that have one: from the key to before the value
+	saved  uint32               // all changes before this one are durable, or refused
 	sure   uint32               // a request is on its way after which all changes before this one are durable
 	round  int                  // number of restarts of the server
+	unsure bool                 // the server has restarted, and the delegation has not been resumed yet
 	hurry  bool                 // changes become durable as soon as they are sent again after a restart
 	bytes  int                  // in the queue, without data
 	unsent int                  // bytes of the changes that were not sent, with data
@@ -154,7 +157,7 @@ func (c *Client) tryTake() {
 // take asks for the volume.
 func (c *Client) take() error {
 	d := &delegation{c: c, lost: make(chan struct{}), quit: make(chan struct{}), over: make(chan struct{}), wake: make(chan struct{}, 1),
-		moved: make(chan struct{}), used: map[store.Ino]uint64{}, habits: map[string]steps{}, begun: time.Now()}
+		moved: make(chan struct{}), habits: map[string]steps{}, ahead: map[uint32]uint32{}, begun: time.Now()}
 	rand.Read(d.id[:])
 	if _, err := d.ask(c.clientNumber(), proto.DelegateProbe); err != nil {
 		return err
@@ -231,32 +234,45 @@ func (c *Client) openFiles() (out []*File) {
 	return out
 }
 
-// ask sends ProcDelegate. The results are in the decoder.
-func (d *delegation) ask(client uint64, how uint32) (*xdr.Decoder, error) {
-	return d.once(Caller{C: d.c.ctx.Done()}, proto.ProcDelegate, func(o *ops) {
+// grant is the result of ProcDelegate.
+type grant struct {
+	last                uint32 // it is durable
+	volume              []byte
+	maxBytes, tableSize uint64
+	used                map[store.Ino]uint64
+	refused             uint32 // the last change that was refused, if hasRefused
+	hasRefused          bool
+}
+
+// ask sends ProcDelegate. A probe has no results.
+func (d *delegation) ask(client uint64, how uint32) (g grant, err error) {
+	r, err := d.once(Caller{C: d.c.ctx.Done()}, proto.ProcDelegate, func(o *ops) {
 		o.e.U64(client)
 		o.e.U32(how)
 	})
+	if err != nil || how == proto.DelegateProbe {
+		return g, err
+	}
+	g = grant{last: r.U32(), volume: slices.Clone(r.Fixed(16)), maxBytes: r.U64(), tableSize: r.U64(), used: map[store.Ino]uint64{}}
+	for n := r.Count(proto.MaxSparse, 16); n > 0; n-- {
+		g.used[store.Ino(r.U64())] = r.U64()
+	}
+	if g.hasRefused = r.Len() > 0; g.hasRefused {
+		g.refused = r.U32()
+	}
+	return g, r.Err()
 }
 
 // begin gets the delegation and the table.
 func (d *delegation) begin(by Caller) error {
-	r, err := d.ask(d.c.clientNumber(), proto.DelegateTake)
+	g, err := d.ask(d.c.clientNumber(), proto.DelegateTake)
 	if err != nil {
 		return err
 	}
-	d.next = r.U32() + 1
-	d.done, d.sure = d.next, d.next
-	d.volume = append([]byte(nil), r.Fixed(16)...)
-	maxBytes, size := r.U64(), r.U64()
-	for n := r.Count(proto.MaxSparse, 16); n > 0; n-- {
-		d.used[store.Ino(r.U64())] = r.U64()
-	}
-	if r.Err() != nil {
-		return r.Err()
-	}
+	d.next, d.volume, d.used = g.last+1, g.volume, g.used
+	d.done, d.saved, d.sure = d.next, d.next, d.next
 	var table []byte
-	for uint64(len(table)) < size {
+	for uint64(len(table)) < g.tableSize {
 		r, err := d.once(by, proto.ProcTable, func(o *ops) { o.e.U64(uint64(len(table))) })
 		if err != nil {
 			return err
@@ -267,7 +283,7 @@ func (d *delegation) begin(by Caller) error {
 		}
 		table = append(table, part...)
 	}
-	d.tree, err = store.NewReplica(table, maxBytes, d.record)
+	d.tree, err = store.NewReplica(table, g.maxBytes, d.record)
 	return err
 }
 
@@ -385,7 +401,10 @@ func closed(c <-chan struct{}) bool {
 
 // resume continues after a restart of the server. Called with the gate held for writing.
 func (d *delegation) resume(client uint64) error {
-	r, err := d.ask(client, proto.DelegateResume)
+	d.mu.Lock()
+	d.unsure = true // the new server may answer a request of the old one, and not know that it was refused
+	d.mu.Unlock()
+	g, err := d.ask(client, proto.DelegateResume)
 	if serverRestarted(err) {
 		return err
 	}
@@ -393,12 +412,16 @@ func (d *delegation) resume(client uint64) error {
 		d.lose()
 		return nil
 	}
-	last := r.U32() // it is durable
+	last := g.last
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if g.hasRefused && int32(g.refused-last) <= 1 { // the log has the refusal before the change
+		d.spoilUntil(g.refused)
+	}
 	d.sent = len(d.queue)
 	d.forget(last + 1)
-	d.sent, d.unsent, d.done, d.sure = 0, 0, last+1, last+1
+	d.sent, d.unsent, d.done, d.saved, d.sure, d.unsure = 0, 0, last+1, last+1, last+1, false
+	clear(d.ahead)
 	for _, ch := range d.queue {
 		d.unsent += ch.size() + len(ch.r.Data)
 	}
@@ -411,6 +434,16 @@ func (d *delegation) resume(client uint64) error {
 	d.moved = make(chan struct{})
 	d.poke()
 	return nil
+}
+
+// spoilUntil spoils the files of all changes up to a refused one that have no reply: any of them may have been
+// refused, too. Called with mu held.
+func (d *delegation) spoilUntil(refused uint32) {
+	for _, ch := range d.queue {
+		if int32(ch.no-d.done) >= 0 && int32(ch.no-refused) <= 0 {
+			d.c.spoil(uint64(ch.r.Ino))
+		}
+	}
 }
 
 // record queues a change. The replica calls it.
@@ -636,18 +669,32 @@ func (b *batch) finish(r *xdr.Decoder) {
 	if free < proto.LowDelegatedSpace || d.tree.Inodes() > proto.MaxDelegatedInodes {
 		d.leave()
 	}
-	d.reached(b.first+uint32(len(b.changes)), b.durable)
+	b.answered()
 }
 
-// reached records that the server has executed all changes before a number. Durable ones are forgotten.
-func (d *delegation) reached(before uint32, durable bool) {
+// answered records the reply. Durable changes are forgotten when they have their own reply, and all before them: only
+// that says whether they were refused, and a later one may be faster.
+func (b *batch) answered() {
+	d, end := b.d, b.first+uint32(len(b.changes))
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if int32(before-d.done) > 0 {
-		d.done = before
+	if d.unsure || d.round != b.round {
+		return
 	}
-	if durable {
-		d.forget(before)
+	if end != b.first {
+		d.ahead[b.first] = end
+	}
+	for next, ok := d.ahead[d.done]; ok; next, ok = d.ahead[d.done] {
+		delete(d.ahead, d.done)
+		d.done = next
+	}
+	if b.durable && int32(end-d.saved) > 0 {
+		d.saved = end
+	}
+	if int32(d.done-d.saved) < 0 {
+		d.forget(d.done)
+	} else {
+		d.forget(d.saved)
 	}
 	close(d.moved)
 	d.moved = make(chan struct{})

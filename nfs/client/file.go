@@ -305,7 +305,7 @@ func (f *File) markLost(owner string, l *heldLocks) {
 	}
 }
 
-// discard drops the k-th pending write. The next fsync or close of its owners returns an error.
+// discard drops the k-th pending write. The next fsync or close of its owners, or of anybody if it has none, returns an error.
 // Called with mu held.
 func (f *File) discard(k int) {
 	w := &f.pending[k]
@@ -314,6 +314,7 @@ func (f *File) discard(k int) {
 	}
 	f.c.pending.Add(-int64(len(w.data)))
 	w.data = nil
+	f.spoiled = f.spoiled || len(w.owners) == 0 // the kernel names none for a file that it caches
 	for _, owner := range w.owners {
 		f.failed[owner] = true
 	}

@@ -322,3 +322,38 @@ func TestAcknowledgedWritesSurviveThePrimary(t *testing.T) {
 	}
 	t.Logf("%d files, %d moves", len(written), moves)
 }
+
+// Changes are acknowledged without a new copy while it waits to be recorded. It is complete only with these.
+func TestCopyIsCompleteWhenItIsRecorded(t *testing.T) {
+	c := newCluster(t)
+	v, p := c.serve("a")
+	defer v.Close()
+	defer p.Close()
+	record, acknowledged := p.Record, atomic.Uint64{}
+	p.Record = func(ctx context.Context, inSync []string) error {
+		p.mu.Lock()
+		if have := p.links["b"].acked; have < acknowledged.Load() {
+			t.Errorf("the copy has record %d of %d", have, acknowledged.Load())
+		}
+		p.mu.Unlock()
+		return record(ctx, inSync)
+	}
+	change := func(client string) {
+		lsn, err := v.AddClient(client)
+		if err = errors.Join(err, v.Wait(lsn)); err != nil {
+			t.Fatal(err)
+		}
+		acknowledged.Store(lsn)
+	}
+	change("first")
+	p.recording.Lock()
+	p.Want([]string{"b"})
+	for caught := false; !caught; time.Sleep(50 * time.Millisecond) {
+		p.mu.Lock()
+		caught = p.links["b"] != nil && p.links["b"].acked >= acknowledged.Load()
+		p.mu.Unlock()
+	}
+	change("second")
+	p.recording.Unlock()
+	c.complete(1)
+}

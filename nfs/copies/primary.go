@@ -180,6 +180,13 @@ func (p *Primary) Ship(b store.Batch) error {
 	})
 }
 
+// Copied implements store.Shipper.
+func (p *Primary) Copied() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.counted) > 0
+}
+
 // Confirm returns when it is certain that no other node has served the volume before the call.
 func (p *Primary) Confirm(ctx context.Context) error {
 	if err := sleep.For(ctx, time.Until(p.after)); err != nil {
@@ -413,7 +420,7 @@ func (p *Primary) sendNew(ctx context.Context, node string, l *link) error {
 			queue = []*batch{{users: 1}}
 		}
 		if len(queue) == 0 {
-			if err := p.count(ctx, node); err != nil {
+			if err := p.count(ctx, node, l); err != nil {
 				return err
 			}
 		}
@@ -430,11 +437,16 @@ func (p *Primary) sendNew(ctx context.Context, node string, l *link) error {
 	}
 }
 
-// count waits for one more copy from now on, and then has the cluster's log say that it is complete.
-func (p *Primary) count(ctx context.Context, node string) error {
+// count waits for one more copy from now on, and then has the cluster's log say that it is complete. It does
+// nothing if the copy has fallen behind again.
+func (p *Primary) count(ctx context.Context, node string, l *link) error {
 	p.recording.Lock()
 	defer p.recording.Unlock()
 	p.mu.Lock()
+	if l.acked < p.last.last {
+		p.mu.Unlock()
+		return nil
+	}
 	p.counted[node] = true // also if this fails: it may have been stored
 	inSync := p.without(func(string) bool { return false })
 	p.mu.Unlock()

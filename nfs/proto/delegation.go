@@ -5,7 +5,7 @@ package proto
 const (
 	// ProcDelegate asks for the volume: client id, how. The result is the number of the last change that the
 	// volume has from the delegation, its file system id, its size limit, the length of the table, and the sparse
-	// files with the space that they use.
+	// files with the space that they use. If the volume has refused changes, the number of the last one follows.
 	ProcDelegate = 1
 	// ProcTable reads a part of the table: offset.
 	ProcTable = 2

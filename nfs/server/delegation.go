@@ -16,7 +16,7 @@ const (
 	returnTime = 60 * time.Second       // after which a client loses a volume that it does not return
 	recallPoll = 10 * time.Second       // for which a client waits for a recall with one request
 	orderWait  = 100 * time.Millisecond // for changes that come before those of a request
-	maxFailed  = 1024                   // inodes in a reply
+	maxFailed  = 1 << 15                // more than the changes that a client keeps
 )
 
 // delegation is the exclusive use of a volume by one client (see DESIGN.md, Delegations).
@@ -203,6 +203,9 @@ func (c *conn) delegate(id proto.SessionID, args *xdr.Decoder, e *xdr.Encoder) (
 		e.U64(uint64(h.Ino))
 		e.U64(h.Used)
 	}
+	if no, ok := x.vol.LastRefused(id); ok {
+		e.U32(no)
+	}
 	return proto.OK, nil
 }
 
@@ -321,7 +324,7 @@ func (c *conn) execute(d *delegation, first uint32, n int, args *xdr.Decoder) er
 		case errors.Is(err, store.ErrFailed) || !errors.Is(err, syscall.EIO) && !errors.Is(err, syscall.ENOSPC):
 			return err
 		case errors.Is(err, syscall.ENOSPC) || !c.x.vol.Mend(rs[0].Ino):
-			if lsn, err = c.x.vol.Skip(rs[0].Origin); err != nil {
+			if lsn, err = c.x.vol.Refuse(rs[0].Origin); err != nil {
 				return err
 			}
 			d.lsn = lsn

@@ -100,6 +100,7 @@ type host struct {
 	late string        // a request that contains it arrives when free is closed
 	free chan struct{}
 	sent atomic.Int64 // parts of requests
+	deaf atomic.Bool  // replies are lost; it must be reset after the end of the connection
 }
 
 func (r *rig) host(owner string) *host { return r.hostWith(nfsclient.Config{Owner: owner}) }
@@ -175,6 +176,10 @@ type link struct {
 func (l *link) Read(b []byte) (int, error) {
 	n, err := l.Conn.Read(b)
 	l.h.wait(l.gone)
+	for err == nil && l.h.deaf.Load() {
+		n = 0
+		_, err = l.Conn.Read(b)
+	}
 	return n, err
 }
 
@@ -468,34 +473,56 @@ func TestQuotaShrinksWhileAlone(t *testing.T) {
 	})
 }
 
+// commits are the ways in which a host learns the result of its changes.
+var commits = map[string]func(*rig, *host, *nfsclient.File) error{
+	"reply": func(r *rig, a *host, f *nfsclient.File) error { return f.Commit(r.within(time.Minute)) },
+	"crash before the reply": func(r *rig, a *host, f *nfsclient.File) error {
+		result := make(chan error)
+		a.deaf.Store(true)
+		go func() { result <- f.Commit(r.within(time.Minute)) }()
+		time.Sleep(2 * time.Second)
+		dir := r.disk()
+		synctest.Wait()
+		a.deaf.Store(false)
+		r.restartWith(dir)
+		return <-result
+	},
+}
+
 // The disk is filled by others while a host has data that it has not sent. That must not stop the volume.
 func TestDiskFillsUpWhileAlone(t *testing.T) {
-	disk := needs.Disk(t, "700m")
-	synctest.Test(t, func(t *testing.T) {
-		r := newTimelessRigIn(t, disk, store.DefaultReserve)
-		a := r.host("a")
-		a.take()
-		f := r.file(a.Client, "f")
-		must(t, f.Commit(never))
-		a.cut()
-		for i := range 40 {
-			must(t, f.Write(never, uint64(i)<<20, make([]byte, 1<<20)))
-		}
-		other, err := os.Create(disk + "/other")
-		must(t, err)
-		defer other.Close()
-		var st unix.Statfs_t
-		must(t, unix.Statfs(disk, &st))
-		must(t, unix.Fallocate(int(other.Fd()), 0, 0, int64(st.Bavail)*st.Bsize-60<<20))
-		a.heal()
-		if err := f.Commit(r.within(time.Minute)); err != syscall.EIO {
-			t.Errorf("commit of data for which there is no room: %v", err)
-		}
-		must(t, other.Truncate(0))
-		time.Sleep(time.Minute)
-		must(t, f.Write(never, 0, []byte("data")))
-		must(t, f.Commit(r.within(time.Minute)))
-	})
+	for how, commit := range commits {
+		t.Run(how, func(t *testing.T) {
+			disk := needs.Disk(t, "700m")
+			synctest.Test(t, func(t *testing.T) {
+				r := newTimelessRigIn(t, disk, store.DefaultReserve)
+				a := r.host("a")
+				a.take()
+				f := r.file(a.Client, "f")
+				must(t, f.Commit(never))
+				a.cut()
+				for i := range 40 {
+					must(t, f.Write(never, uint64(i)<<20, make([]byte, 1<<20)))
+				}
+				other, err := os.Create(disk + "/other")
+				must(t, err)
+				defer other.Close()
+				var st unix.Statfs_t
+				must(t, unix.Statfs(disk, &st))
+				must(t, unix.Fallocate(int(other.Fd()), 0, 0, int64(st.Bavail)*st.Bsize-60<<20))
+				time.AfterFunc(time.Second, a.heal)
+				if err := commit(r, a, f); err != syscall.EIO {
+					t.Errorf("commit of data for which there is no room: %v", err)
+				}
+				must(t, other.Truncate(0))
+				time.Sleep(time.Minute)
+				must(t, f.Write(never, 0, []byte("data")))
+				if err := commit(r, a, f); err != nil {
+					t.Errorf("commit of a later write: %v", err)
+				}
+			})
+		})
+	}
 }
 
 // A damaged block concerns its file only, and whoever wrote there hears of it, even if the first reply is lost.
@@ -507,36 +534,40 @@ func TestDamagedFileWhileAlone(t *testing.T) {
 			return err
 		},
 	} {
-		t.Run(what, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				r := newTimelessRig(t)
-				a := r.host("a")
-				f := r.file(a.Client, "f")
-				must(t, f.Write(never, 0, make([]byte, 4000)))
-				must(t, f.Close(never))
-				attr, err := a.Lookup(never, nil, "f")
-				must(t, err)
-				r.restart() // computes the checksums
-				file := filepath.Join(r.dir, "v", "store", "data", fmt.Sprintf("%02x", attr.Fileid), fmt.Sprint(attr.Fileid))
-				must(t, os.WriteFile(file, bytes.Repeat([]byte{1}, 4000), 0o600))
-				a.take()
-				period := a.Exclusive()
-				f, err = a.Open(never, attr.FH, attr.Fileid)
-				must(t, err)
-				must(t, change(a, f, attr.FH))
-				if err := f.Commit(never); err != syscall.EIO {
-					t.Errorf("commit of a change that could not be made: %v", err)
-				}
-				must(t, r.file(a.Client, "g").Commit(never))
-				f.Write(never, 10, []byte("last")) // has the last number
-				f.Commit(never)
-				r.crash()
-				must(t, r.file(a.Client, "h").Commit(never))
-				if a.Exclusive() != period {
-					t.Error("the host has lost the volume")
-				}
+		for how, commit := range commits {
+			t.Run(what+"/"+how, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					r := newTimelessRig(t)
+					a := r.host("a")
+					f := r.file(a.Client, "f")
+					must(t, f.Write(never, 0, make([]byte, 4000)))
+					must(t, f.Close(never))
+					attr, err := a.Lookup(never, nil, "f")
+					must(t, err)
+					r.restart() // computes the checksums
+					file := filepath.Join(r.dir, "v", "store", "data", fmt.Sprintf("%02x", attr.Fileid), fmt.Sprint(attr.Fileid))
+					must(t, os.WriteFile(file, bytes.Repeat([]byte{1}, 4000), 0o600))
+					a.take()
+					period := a.Exclusive()
+					f, err = a.Open(never, attr.FH, attr.Fileid)
+					must(t, err)
+					must(t, change(a, f, attr.FH))
+					if err := commit(r, a, f); err != syscall.EIO {
+						t.Errorf("commit of a change that could not be made: %v", err)
+					}
+					g := r.file(a.Client, "g")
+					must(t, g.Write(never, 0, []byte("data")))
+					must(t, commit(r, a, g))
+					f.Write(never, 10, []byte("last")) // has the last number
+					f.Commit(never)
+					r.crash()
+					must(t, r.file(a.Client, "h").Commit(never))
+					if a.Exclusive() != period {
+						t.Error("the host has lost the volume")
+					}
+				})
 			})
-		})
+		}
 	}
 }
 

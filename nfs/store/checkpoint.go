@@ -38,6 +38,9 @@ func (v *Volume) Checkpoint() error {
 	if err := v.files.sync(dirty); err != nil {
 		return err
 	}
+	if err := v.Err(); err != nil { // a write that is in the table may not have reached its file
+		return err
+	}
 	if err := writeSumsLSN(v.dir, last); err != nil {
 		return err
 	}

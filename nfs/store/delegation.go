@@ -29,10 +29,17 @@ func (v *Volume) Delegate(session proto.SessionID, last uint32) (table []byte, l
 	return v.t.Encode(), lsn, nil
 }
 
-// Skip logs that the volume does not repeat a change of the client that has the delegation.
-func (v *Volume) Skip(o Origin) (lsn uint64, err error) {
+// refusedSlot is the slot of a delegation's session that has the number of the last refused change.
+const refusedSlot = 1
+
+// Refuse logs that the volume cannot repeat a change of the client that has the delegation. The next server
+// knows that, too: the client may not get the reply of this one.
+func (v *Volume) Refuse(o Origin) (lsn uint64, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	if _, err := v.skip(Origin{Session: o.Session, Slot: refusedSlot, Seq: o.Seq}); err != nil {
+		return 0, err
+	}
 	return v.skip(o)
 }
 
@@ -81,7 +88,7 @@ func (v *Volume) Delegations() (out []proto.SessionID) {
 }
 
 // Execute repeats the first changes of the client that has the delegation, and returns how many. An error is that
-// of the next one, which must be skipped if it is EIO (damaged data) or ENOSPC.
+// of the next one, which must be refused if it is EIO (damaged data) or ENOSPC.
 func (v *Volume) Execute(rs []*Record) (done int, lsn uint64, err error) {
 	run := 0
 	for run < len(rs) && rs[run].Op == OpWrite && rs[run].Ino == rs[0].Ino {
@@ -93,7 +100,9 @@ func (v *Volume) Execute(rs []*Record) (done int, lsn uint64, err error) {
 	r := rs[0]
 	r.LSN = 0 // that of the replica
 	if lsn, err = v.execute(r); err == nil && r.LSN == 0 {
-		lsn, err = v.Skip(r.Origin)
+		v.mu.Lock()
+		lsn, err = v.skip(r.Origin)
+		v.mu.Unlock()
 	}
 	if err != nil {
 		return 0, 0, err
@@ -136,14 +145,21 @@ func (v *Volume) allot(n uint64) error {
 	if v.delegated {
 		return nil
 	}
-	return v.space.require(n)
+	return v.require(v.space.reserve, n)
 }
 
 // LastOf returns the number of the last change of a delegation that has not ended.
-func (v *Volume) LastOf(session proto.SessionID) (last uint32, ok bool) {
+func (v *Volume) LastOf(session proto.SessionID) (last uint32, ok bool) { return v.lastIn(session, 0) }
+
+// LastRefused is LastOf for the changes of Refuse.
+func (v *Volume) LastRefused(session proto.SessionID) (last uint32, ok bool) {
+	return v.lastIn(session, refusedSlot)
+}
+
+func (v *Volume) lastIn(session proto.SessionID, slot uint32) (last uint32, ok bool) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	if s := v.t.origins[session][0]; s != nil {
+	if s := v.t.origins[session][slot]; s != nil {
 		return s.seq, true
 	}
 	return 0, false

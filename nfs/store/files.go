@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -292,12 +293,14 @@ func (fs *files) remove(ino Ino) error {
 func (fs *files) sync(dirty map[Ino]*file) error {
 	dirs := map[string]bool{fs.dir: true, fs.sumDir: true}
 	var errs []error
+	var full error
 	for ino, f := range dirty {
 		err := fs.syncFile(ino, f)
 		fs.mu.Lock()
 		if errors.Is(err, syscall.ENOSPC) {
 			f.stale.merge(f.closing)
 			f.dirty = true
+			full, err = err, nil
 		}
 		f.closing = noBlocks()
 		fs.mu.Unlock()
@@ -306,7 +309,7 @@ func (fs *files) sync(dirty map[Ino]*file) error {
 		dirs[filepath.Dir(fs.path(ino))] = true
 		dirs[filepath.Dir(fs.sumPath(ino))] = true
 	}
-	return errors.Join(append(errs, fs.syncDirs(dirs))...)
+	return cmp.Or(errors.Join(append(errs, fs.syncDirs(dirs))...), full) // ENOSPC must not hide errors that stop the volume
 }
 
 // syncDirs returns errors that stop the volume, even if the cause is a full disk: the next

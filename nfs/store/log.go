@@ -27,6 +27,8 @@ type Batch struct {
 // set has been recorded. An error stops the volume. Frames must not be kept or modified.
 type Shipper interface {
 	Ship(b Batch) error
+	// Copied reports whether there is an in-sync replica, which could take the primary's place.
+	Copied() bool
 }
 
 // ErrFailed: the volume has stopped and refuses all requests. It is wrapped with the cause. The
@@ -140,6 +142,14 @@ func (w *wal) take(ship Shipper, epoch uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.ship, w.epoch = ship, epoch
+}
+
+// copied is Shipper.Copied.
+func (w *wal) copied() bool {
+	w.mu.Lock()
+	ship := w.ship
+	w.mu.Unlock()
+	return ship != nil && ship.Copied()
 }
 
 // queue adds a frame in two parts. Called with mu held.

@@ -104,7 +104,7 @@ func (v *Volume) writeGuarded(rs []*Record, f *file, stable, wait bool) (done in
 	v.mu.Lock()
 	for _, r := range rs {
 		if v.delegated { // the client believes that it has written the data: that may use half of the reserve
-			if err = v.space.requireAbove(v.space.reserve/2, uint64(len(r.Data))); err != nil {
+			if err = v.require(v.space.reserve/2, uint64(len(r.Data))); err != nil {
 				break
 			}
 		}

@@ -2,6 +2,7 @@ package store
 
 import (
 	"cmp"
+	"errors"
 	"path/filepath"
 	"syscall"
 	"time"
@@ -24,9 +25,20 @@ const spaceAge = time.Second
 // system.
 const perRecord = 8 << 10
 
-// require allots space for n bytes, which are stored twice: in the log and in the data file.
-func (s *space) require(n uint64) error { return s.requireAbove(s.reserve, n) }
+// exhausted is less free space than a volume's own writes ever leave: others have filled the disk.
+const exhausted = 1 << 20
 
+// require is requireAbove for a change of a client. An exhausted disk stops the volume if a copy can take its place: then
+// the client repeats the change there, and its app gets no error. Called with mu held.
+func (v *Volume) require(reserve, n uint64) error {
+	err := v.space.requireAbove(reserve, n)
+	if err != nil && v.space.free < min(exhausted, v.space.reserve/4) && v.wal.copied() {
+		return v.fail(errors.New("the disk is full"))
+	}
+	return err
+}
+
+// requireAbove allots space for n bytes, which are stored twice: in the log and in the data file.
 func (s *space) requireAbove(reserve, n uint64) error {
 	want := 2*n + perRecord
 	if now := s.now(); now.Sub(s.checked) > spaceAge || s.free < reserve+16*want {

@@ -3,10 +3,13 @@ package store
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"syscall"
 	"testing"
 
 	"appliance/nfs/proto"
+	"appliance/raft/needs"
 )
 
 func TestCopyKeepsTheReserve(t *testing.T) {
@@ -80,5 +83,39 @@ func TestQuotaLimitsFiles(t *testing.T) {
 	defer v.Close()
 	if _, _, err := v.Lookup(Root, "old"); err != nil {
 		t.Error(err)
+	}
+}
+
+// copied is a primary's shipper that has copies, or none.
+type copied bool
+
+func (copied) Ship(Batch) error { return nil }
+func (c copied) Copied() bool   { return bool(c) }
+
+// If others have filled the disk, a copy takes over. Only without one does the app get an error.
+func TestPrimaryLeavesAFullDisk(t *testing.T) {
+	for _, alone := range []bool{false, true} {
+		for copies, want := range map[copied]error{false: syscall.ENOSPC, true: ErrFailed} {
+			disk := needs.Disk(t, "8m")
+			v := open(t, filepath.Join(disk, "v"), Options{})
+			ino := create(t, v, "f")
+			if _, err := v.Lead(copies, 1); err != nil {
+				t.Fatal(err)
+			}
+			if alone {
+				delegate(t, v)
+			}
+			if _, err := v.Write(ino, 0, make([]byte, 4<<20), false, Origin{}); err != syscall.ENOSPC || v.Err() != nil {
+				t.Errorf("a write that is too large: %v, %v", err, v.Err())
+			}
+			if err := os.WriteFile(filepath.Join(disk, "other"), make([]byte, 8<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
+				t.Fatal(err)
+			}
+			at := v.Position()
+			if _, err := v.Write(ino, 0, make([]byte, 1<<20), false, Origin{}); !errors.Is(err, want) || v.Position() != at {
+				t.Errorf("delegated %v, copies %v: %v, from %v to %v", alone, copies, err, at, v.Position())
+			}
+			crash(v)
+		}
 	}
 }

@@ -510,3 +510,38 @@ func TestDamageIsMendedFromAnotherCopy(t *testing.T) {
 		t.Error("repaired with other data")
 	}
 }
+
+// A checkpoint keeps the log if data may not be in its file.
+func TestCheckpointAfterAFailure(t *testing.T) {
+	for what, breakIt := range map[string]func(*Volume, Ino){
+		"a write fails meanwhile": func(v *Volume, _ Ino) {
+			v.files.syncDir = func(string) error {
+				v.fail(errors.New("the write has failed"))
+				return nil
+			}
+		},
+		"a sync fails, and there is no space for checksums": func(v *Volume, ino Ino) {
+			v.files.syncDir = func(string) error { return syscall.EIO }
+			full, err := os.OpenFile("/dev/full", os.O_RDWR, 0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			f := v.files.acquire(ino)
+			defer v.files.release(f)
+			f.sums.Close()
+			f.sums = full
+		},
+	} {
+		v, ino, _ := filled(t, t.TempDir())
+		before := v.Position().LSN
+		put(t, v, ino, 0, []byte("changed"))
+		breakIt(v, ino)
+		if err := v.Checkpoint(); err == nil || errors.Is(err, syscall.ENOSPC) { // that would be tried again
+			t.Errorf("%s: %v", what, err)
+		}
+		if v.Hold(before) == nil {
+			t.Errorf("%s: the log is deleted", what)
+		}
+		crash(v)
+	}
+}
