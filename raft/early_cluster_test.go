@@ -1,6 +1,7 @@
 package raft_test
 
 import (
+	"errors"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -97,6 +98,21 @@ func TestFollowerGetsEntriesSoonAfterALongFault(t *testing.T) {
 				m.Start()
 			}
 		},
+		"in a later term": func(m *rafttest.Member, _ *refusingLog, on bool) {
+			if !on {
+				m.Start()
+				return
+			}
+			term := m.Node.Stats().Term
+			_ = m.Stop(false)
+			s, err := m.Storage()
+			if err == nil {
+				err = errors.Join(s.SetUint64([]byte("CurrentTerm"), term+1), s.Close())
+			}
+			if err != nil {
+				t.Error(err)
+			}
+		},
 	} {
 		t.Run(fault, func(t *testing.T) {
 			t.Parallel()
@@ -106,6 +122,14 @@ func TestFollowerGetsEntriesSoonAfterALongFault(t *testing.T) {
 			var index uint64
 			for end := time.Now().Add(12 * time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 				index = rafttest.Put(t, lead.Node, "during")
+			}
+			if !other.Running() {
+				for range 2 {
+					if err := lead.Node.TransferLeadership(t.Context(), other.ID, other.Addr); err == nil {
+						t.Error("a stopped master has become the leader")
+					}
+				}
+				index = rafttest.Put(t, lead.Node, "after transfers")
 			}
 			set(other, logs[other], false)
 			back := time.Now()

@@ -167,6 +167,7 @@ func (t *transport) append(id hraft.ServerID, target hraft.ServerAddress, args *
 // noteAnswer notes a response, successful or not, if its sender knows of no later term: when the request was sent, it
 // had not helped to elect another leader.
 func (t *transport) noteAnswer(id hraft.ServerID, sent time.Time, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) {
+	t.away.Delete(id) // also with a later term: raft learns of that only by an append
 	if resp.Term > args.Term {
 		return
 	}

@@ -96,6 +96,9 @@ func (n *Node) TransferLeadership(ctx context.Context, id, addr string) error {
 	if id == "" {
 		return wait(ctx, n.raft.LeadershipTransfer())
 	}
+	if n.trans.isAway(hraft.ServerID(id)) { // raft would wait for it, and refuse proposals meanwhile
+		return fmt.Errorf("master %s does not answer, and cannot become the leader: try again when it is back", id)
+	}
 	return wait(ctx, n.raft.LeadershipTransferToServer(hraft.ServerID(id), hraft.ServerAddress(addr)))
 }
 

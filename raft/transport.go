@@ -111,6 +111,7 @@ type transport struct {
 	heartbeats map[hraft.ServerID]*heartbeats
 	answered   map[hraft.ServerID]time.Time // see lastAnswered
 	next       chan struct{}                // see nextAnswer
+	away       sync.Map                     // by hraft.ServerID, see awaitReturn
 
 	leaderTerm  uint64 // the term in which this node sends heartbeats
 	leaderSince time.Time
@@ -191,13 +192,21 @@ func (t *transport) AppendEntries(id hraft.ServerID, target hraft.ServerAddress,
 // more. hashicorp/raft 1.7.3 doubles its pause after each failed append, up to 10 s, and nothing ends that pause: a master
 // that has returned would get no entries for so long, although a majority may depend on it.
 func (t *transport) awaitReturn(id hraft.ServerID, term uint64) {
-	for failed := time.Now(); t.lastAnswered(id).Before(failed) && t.replicates(id, term); {
+	t.away.Store(id, true)
+	defer t.away.Delete(id)
+	for t.isAway(id) && t.replicates(id, term) {
 		select {
 		case <-time.After(sleep.Next(heartbeatEvery)):
 		case <-t.done:
 			return
 		}
 	}
+}
+
+// isAway reports whether awaitReturn waits for a server.
+func (t *transport) isAway(id hraft.ServerID) bool {
+	_, away := t.away.Load(id)
+	return away
 }
 
 // deposed reports whether this node is known not to be the leader. Raft's goroutines for followers may last longer.
