@@ -52,6 +52,8 @@ type Caller struct {
 	Fatal func() bool     // called after that: whether the signal kills the caller; nil means it does
 	// Owners are the lock owners under which the caller may have locked the file.
 	Owners []string
+	// Opener is the open(2) that the caller uses; nil: it hears of lost data only if nobody else has.
+	Opener *Opener
 }
 
 // Client is safe for concurrent use.

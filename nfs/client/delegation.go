@@ -924,7 +924,7 @@ func (c *Client) spoil(fileid uint64) {
 		return
 	}
 	f.mu.Lock()
-	f.spoiled = true
+	f.spoil()
 	f.mu.Unlock()
 }
 
@@ -981,8 +981,7 @@ func (d *delegation) fsync(by Caller, f *File) error {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.spoiled {
-		f.spoiled = false
+	if f.hears(by.Opener) {
 		return syscall.EIO
 	}
 	return nil

@@ -37,6 +37,7 @@ type File struct {
 	pending []pendingWrite
 	failed  map[string]bool // owners to whom lost data has not been reported yet
 	spoiled bool            // data of anybody is lost, and that has not been reported yet
+	losses  uint64          // how often that has happened
 
 	// Guarded by the mu of the delegation.
 	written    bool   // the server may not have executed the last write
@@ -314,18 +315,57 @@ func (f *File) discard(k int) {
 	}
 	f.c.pending.Add(-int64(len(w.data)))
 	w.data = nil
-	f.spoiled = f.spoiled || len(w.owners) == 0 // the kernel names none for a file that it caches
+	if len(w.owners) == 0 { // the kernel names none for a file that it caches
+		f.spoil()
+	}
 	for _, owner := range w.owners {
 		f.failed[owner] = true
 	}
+}
+
+// An Opener is one open(2) of a File. As with a local disk, each one hears once that data of the file was lost, whoever
+// has heard of it before.
+type Opener struct{ heard uint64 } // File.losses; guarded by File.mu
+
+// Bystander never hears of lost data, and leaves that to others. It is for the close of a file that was only read.
+var Bystander = new(Opener)
+
+// Opener returns a new one. It hears of earlier losses only if nobody has yet.
+func (f *File) Opener() *Opener {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.spoiled {
+		return &Opener{}
+	}
+	return &Opener{heard: f.losses}
+}
+
+// spoil records that data of anybody is lost. Called with mu held.
+func (f *File) spoil() {
+	f.spoiled = true
+	f.losses++
+}
+
+// hears reports whether an opener has to hear of that. Called with mu held.
+func (f *File) hears(o *Opener) (news bool) {
+	switch o {
+	case Bystander:
+		return false
+	case nil:
+		news = f.spoiled
+	default:
+		news, o.heard = o.heard != f.losses, f.losses
+	}
+	f.spoiled = false
+	return news
 }
 
 // failure returns EIO, once, if data that the caller wrote is lost.
 func (f *File) failure(by Caller) (err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.spoiled {
-		f.spoiled, err = false, syscall.EIO
+	if f.hears(by.Opener) {
+		err = syscall.EIO
 	}
 	for _, owner := range by.Owners {
 		if f.failed[owner] {

@@ -336,6 +336,9 @@ func TestCopyIsCompleteWhenItIsRecorded(t *testing.T) {
 			t.Errorf("the copy has record %d of %d", have, acknowledged.Load())
 		}
 		p.mu.Unlock()
+		if p.Copied() {
+			t.Error("the copy can take over before it is recorded")
+		}
 		return record(ctx, inSync)
 	}
 	change := func(client string) {

@@ -59,14 +59,15 @@ type Primary struct {
 
 	recording sync.Mutex // one change of the in-sync set at a time; locked before mu
 
-	mu      sync.Mutex
-	change  sync.Cond
-	links   map[string]*link
-	counted map[string]bool               // copies without which nothing is acknowledged
-	follows map[string]context.CancelFunc // copies that are wanted
-	lost    map[string]bool               // copies whose connection has ended
-	heard   map[string]time.Time          // when the last message was sent that a copy has answered
-	last    *batch                        // the newest one; all before are in the log's files
+	mu       sync.Mutex
+	change   sync.Cond
+	links    map[string]*link
+	counted  map[string]bool               // copies without which nothing is acknowledged
+	recorded []string                      // those of them that the cluster's log certainly calls complete
+	follows  map[string]context.CancelFunc // copies that are wanted
+	lost     map[string]bool               // copies whose connection has ended
+	heard    map[string]time.Time          // when the last message was sent that a copy has answered
+	last     *batch                        // the newest one; all before are in the log's files
 
 	after time.Time // the previous primary may answer until then
 }
@@ -114,7 +115,7 @@ func Lead(c Config, v *store.Volume, file []byte, epoch uint64, inSync []string,
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
-	p := &Primary{Config: c, volume: v, file: file, after: after, links: map[string]*link{}, counted: map[string]bool{}, follows: map[string]context.CancelFunc{}, lost: map[string]bool{}, heard: map[string]time.Time{}}
+	p := &Primary{Config: c, volume: v, file: file, after: after, recorded: slices.Clone(inSync), links: map[string]*link{}, counted: map[string]bool{}, follows: map[string]context.CancelFunc{}, lost: map[string]bool{}, heard: map[string]time.Time{}}
 	p.change.L = &p.mu
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	for _, node := range inSync {
@@ -184,7 +185,7 @@ func (p *Primary) Ship(b store.Batch) error {
 func (p *Primary) Copied() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.counted) > 0
+	return len(p.recorded) > 0
 }
 
 // Confirm returns when it is certain that no other node has served the volume before the call.
@@ -256,8 +257,7 @@ func (p *Primary) drop(done func(node string) bool) error {
 	if len(late) == 0 {
 		return nil
 	}
-	slices.Sort(inSync)
-	if err := p.Record(p.ctx, inSync); err != nil {
+	if err := p.record(p.ctx, inSync); err != nil {
 		sleep.For(p.ctx, retryAfter)
 		return err
 	}
@@ -268,6 +268,21 @@ func (p *Primary) drop(done func(node string) bool) error {
 		delete(p.counted, node)
 	}
 	p.change.Broadcast() // they may be back already
+	return nil
+}
+
+// record calls Record, with recording held. After an error the log may have the old set, or the new one.
+func (p *Primary) record(ctx context.Context, inSync []string) error {
+	slices.Sort(inSync)
+	p.mu.Lock()
+	p.recorded = slices.DeleteFunc(p.recorded, func(node string) bool { return !slices.Contains(inSync, node) })
+	p.mu.Unlock()
+	if err := p.Record(ctx, inSync); err != nil {
+		return err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.recorded = slices.Clone(inSync)
 	return nil
 }
 
@@ -450,8 +465,7 @@ func (p *Primary) count(ctx context.Context, node string, l *link) error {
 	p.counted[node] = true // also if this fails: it may have been stored
 	inSync := p.without(func(string) bool { return false })
 	p.mu.Unlock()
-	slices.Sort(inSync)
-	if err := p.Record(ctx, inSync); err != nil {
+	if err := p.record(ctx, inSync); err != nil {
 		return err
 	}
 	p.Log.Info("a copy of a volume is complete", "node", node)

@@ -312,6 +312,45 @@ func TestAloneUntilTheDiskIsFull(t *testing.T) {
 	}
 }
 
+// A write that the server refuses is reported to each open file once, whoever closes or syncs it before.
+func TestEveryWriterHearsOfLostData(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	d := v.mount(1)
+	v.alone(1)
+	open := func(name string, flag int) *os.File {
+		f, err := os.OpenFile(d+"/"+name, flag, 0o644)
+		must(t, err)
+		t.Cleanup(func() { f.Close() })
+		return f
+	}
+	store := v.dir + "/volumes/notes/store/"
+	checkpoint, err := os.ReadFile(store + "sums.lsn")
+	must(t, err)
+	must(t, os.WriteFile(d+"/f", make([]byte, 4096), 0o644))
+	other := open("other", os.O_CREATE|os.O_WRONLY)
+	_, err = other.Write(make([]byte, 10<<20)) // causes a checkpoint, which computes checksums
+	must(t, errors.Join(err, other.Sync()))
+	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+		if now, _ := os.ReadFile(store + "sums.lsn"); !bytes.Equal(now, checkpoint) {
+			break
+		} else if time.Now().After(deadline) {
+			t.Fatal("there is no checkpoint")
+		}
+	}
+	must(t, os.WriteFile(store+"data/02/2", bytes.Repeat([]byte{1}, 4096), 0o600))
+
+	first, second := open("f", os.O_WRONLY), open("f", os.O_RDWR)
+	_, err = first.WriteAt([]byte("new"), 10)
+	must(t, errors.Join(err, other.Sync()))
+	must(t, open("f", os.O_RDONLY).Close())
+	for _, f := range []*os.File{open("f", os.O_RDWR), second, first} { // PostgreSQL opens files anew to sync them
+		wantErr(t, f.Sync(), syscall.EIO)
+		must(t, f.Sync())
+	}
+	must(t, open("f", os.O_WRONLY).Sync())
+}
+
 // A host is suspended while it has the volume for itself. Another one gets it after the lease.
 func TestAloneAndSuspended(t *testing.T) {
 	t.Parallel()

@@ -47,11 +47,13 @@ type node struct {
 
 // handle is one open(2) of a file or directory.
 type handle struct {
-	ino   uint64
-	f     *client.File
-	app   bool   // O_APPEND
-	sync  bool   // O_SYNC or O_DSYNC
-	flags uint32 // of the reply to open, see cache.go
+	ino    uint64
+	f      *client.File
+	opener *client.Opener
+	reads  bool   // O_RDONLY
+	app    bool   // O_APPEND
+	sync   bool   // O_SYNC or O_DSYNC
+	flags  uint32 // of the reply to open, see cache.go
 
 	mu    sync.Mutex // guards the rest
 	users []string   // lock owners of the processes that used the file last

@@ -57,7 +57,8 @@ func (fs *fileSystem) take(fh uint64) *handle {
 }
 
 func newHandle(ino uint64, f *client.File, flags uint32) *handle {
-	return &handle{ino: ino, f: f, app: flags&syscall.O_APPEND != 0, sync: flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0}
+	return &handle{ino: ino, f: f, opener: f.Opener(), reads: flags&syscall.O_ACCMODE == syscall.O_RDONLY,
+		app: flags&syscall.O_APPEND != 0, sync: flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0}
 }
 
 // maxUsers limits the number of remembered processes of a file that is inherited repeatedly.
@@ -69,7 +70,7 @@ func (h *handle) as(by client.Caller, process uint64) client.Caller {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.use(owner)
-	by.Owners = []string{owner}
+	by.Owners, by.Opener = []string{owner}, h.opener
 	if h.flock != "" {
 		by.Owners = append(by.Owners, h.flock)
 	}
@@ -87,7 +88,7 @@ func (h *handle) use(owner string) {
 func (h *handle) asAny(by client.Caller) client.Caller {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	by.Owners = slices.Clone(h.users)
+	by.Owners, by.Opener = slices.Clone(h.users), h.opener
 	if h.flock != "" {
 		by.Owners = append(by.Owners, h.flock)
 	}
@@ -199,7 +200,11 @@ func (fs *fileSystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Statu
 		return fuse.OK
 	}
 	fs.noteLock(h, recordOwner(in.LockOwner), nil)
-	return status(h.f.Release(h.as(wait(cancel, &in.InHeader), in.LockOwner), recordOwner(in.LockOwner)))
+	by := h.as(wait(cancel, &in.InHeader), in.LockOwner)
+	if h.reads {
+		by.Opener = client.Bystander
+	}
+	return status(h.f.Release(by, recordOwner(in.LockOwner)))
 }
 
 // noteLock remembers through which open file an owner sets record locks; nil: it has none any more.
@@ -246,7 +251,7 @@ func (fs *fileSystem) Release(cancel <-chan struct{}, in *fuse.ReleaseIn) {
 	if fs.take(in.Fh); h.f == nil {
 		return
 	}
-	var w client.Caller // the close must not be interrupted
+	w := client.Caller{Opener: client.Bystander} // the close must not be interrupted, and nobody gets its result
 	for _, owner := range left {
 		h.f.Release(w, owner)
 	}
