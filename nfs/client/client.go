@@ -81,11 +81,12 @@ type Client struct {
 	nslots   int
 	lease    time.Duration
 
-	smu     sync.Mutex // guards the maps; never held during a request
-	opens   map[*openState]bool
-	files   map[uint64]*File
-	nextOwn uint64
-	pending atomic.Int64 // bytes written and not committed
+	smu       sync.Mutex // guards the maps; never held during a request
+	opens     map[*openState]bool
+	files     map[uint64]*File
+	nextOwn   uint64
+	pending   atomic.Int64 // bytes written and not committed
+	commitDue atomic.Bool  // see commitSoon
 
 	// mode is held for reading by each operation, and for writing while the client gets the volume for itself or
 	// gives it back. It is the first of all locks.
@@ -147,7 +148,7 @@ func (c *Client) Close() {
 	c.wg.Wait()
 }
 
-// renew renews the lease while the client is idle, and closes connections without replies. It
+// renew renews the lease while the client is idle. It
 // reconnects immediately after a broken connection, even without requests, because a restarted
 // server waits until every client has reclaimed.
 func (c *Client) renew() {
@@ -168,11 +169,6 @@ func (c *Client) renew() {
 		case <-broken:
 		case <-time.After(min(every, 10*time.Second)):
 		}
-		c.cmu.Lock()
-		if c.conn != nil && c.conn.oldest() > replyTimeout {
-			c.conn.close()
-		}
-		c.cmu.Unlock()
 		idle := Caller{C: c.ctx.Done()}
 		if live && c.do(idle, request{}) != nil {
 			c.sleep(idle, delayMax) // then check again
@@ -199,7 +195,17 @@ func (c *Client) doOpen(by Caller, f *File, s *openState, r request) error {
 			build(o)
 		}
 	}
-	return c.do(by, r)
+	err := c.do(by, r)
+	if err == syscall.EINTR { // the request is still executed, and needs its locks until then
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		for _, owner := range by.Owners {
+			if f.locks[owner] != nil {
+				f.noteKilled(owner)
+			}
+		}
+	}
+	return err
 }
 
 // do sends a request and retries until there is a final result. Errors are syscall.Errno,
@@ -265,6 +271,23 @@ func (c *Client) sleep(by Caller, d time.Duration) error {
 	}
 	<-t.C
 	return nil
+}
+
+// acquire adds an element to a semaphore.
+func (c *Client) acquire(by Caller, sem chan struct{}) error {
+	for signal, poll := by.C, (<-chan time.Time)(nil); ; signal, poll = nil, time.After(fatalPoll) {
+		select {
+		case sem <- struct{}{}:
+			return nil
+		case <-c.ctx.Done():
+			return ErrClosed
+		case <-signal:
+		case <-poll:
+		}
+		if err := by.poll(); err != nil {
+			return err
+		}
+	}
 }
 
 // attempt sends the request once, in a slot of the current session.

@@ -46,6 +46,18 @@ func (cn *conn) oldest() (age time.Duration) {
 	return age
 }
 
+// watch closes the connection when a request has had no reply for replyTimeout. Then all are sent again.
+func (cn *conn) watch() {
+	for age := time.Duration(0); age < replyTimeout; age = cn.oldest() {
+		select {
+		case <-cn.dead:
+			return
+		case <-time.After(replyTimeout - age):
+		}
+	}
+	cn.close()
+}
+
 // expect makes the reader call done, which must not block, with the reply to a request, or with nil when the connection
 // ends before. It returns false if that has happened.
 func (cn *conn) expect(xid uint32, done func(rep []byte)) bool {
@@ -118,15 +130,8 @@ func (c *Client) connection(by Caller) (*conn, error) {
 		if cn := c.connected(); cn != nil {
 			return cn, nil
 		}
-		select {
-		case c.dialing <- struct{}{}:
-		case <-c.ctx.Done():
-			return nil, ErrClosed
-		case <-time.After(fatalPoll):
-			if err := by.poll(); err != nil {
-				return nil, err
-			}
-			continue
+		if err := c.acquire(by, c.dialing); err != nil {
+			return nil, err
 		}
 		err := c.dial(by)
 		<-c.dialing
@@ -191,7 +196,8 @@ func (c *Client) use(nc net.Conn) bool {
 	}
 	cn := &conn{c: rawio.NewConn(nc), wait: map[uint32]pendingCall{}, dead: make(chan struct{})}
 	c.conn = cn
-	c.wg.Go(func() { cn.read() })
+	c.wg.Go(cn.read)
+	c.wg.Go(cn.watch)
 	return true
 }
 

@@ -357,7 +357,9 @@ func (d *delegation) requestWhile(valid func() bool, by Caller, proc uint32, bui
 		if !valid() {
 			return nil, errObsolete
 		}
-		d.c.gate.enter(Caller{})
+		if err := d.c.gate.enter(by); err != nil {
+			return nil, err
+		}
 		gen := d.c.gen
 		d.c.gate.leave()
 		r, err := d.once(by, proc, build)
@@ -833,24 +835,25 @@ func (c *Client) giveBack(d *delegation) {
 		return
 	}
 	err := d.flush(Caller{})
-	if err == nil && closed(d.lost) {
-		err = errLost // nothing had to be saved, but locks are lost
-	}
-	if err == nil {
+	if err == nil && !closed(d.lost) {
 		err = c.reopen(nil)
 	}
-	if err == nil {
-		err = d.end(Caller{})
+	if err == nil && closed(d.lost) {
+		err = errLost // everything was saved, but others may have had the locks
 	}
 	if err == errLost {
 		c.cfg.Log.Error("this host did not return the volume in time: files with changes that were not saved, or with locks, get errors")
-		if err = c.reopen(d); err == nil {
-			// Perhaps only this client knows that the volume is lost.
-			_, _ = d.once(Caller{C: c.ctx.Done()}, proto.ProcReturn, func(o *ops) { o.e.Bool(true) })
+		err = c.reopen(d)
+	} else if err == nil {
+		if err = d.end(Caller{}); err == errLost { // perhaps only the reply was; the server has all changes and locks
+			err = nil
 		}
 	}
 	if err != nil {
 		return // closed
+	}
+	if closed(d.lost) { // perhaps only this client knows that
+		_, _ = d.once(Caller{C: c.ctx.Done()}, proto.ProcReturn, func(o *ops) { o.e.Bool(true) })
 	}
 	d.clean()
 	c.own.Store(nil)
@@ -894,6 +897,9 @@ func (c *Client) reopen(lost *delegation) error {
 	}
 	by := Caller{}
 	for _, f := range c.openFiles() {
+		if f.open != nil { // the volume was lost during the first attempt, whose locks nobody would release
+			_ = c.closeState(by, f.open)
+		}
 		s := &openState{owner: c.newOwner(), fh: f.fh}
 		err := c.openState(by, s)
 		if errors.Is(err, ErrClosed) || errors.Is(err, rpc.ErrFenced) {
@@ -981,7 +987,7 @@ func (d *delegation) fsync(by Caller, f *File) error {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.hears(by.Opener) {
+	if f.hears(by.Opener, true) {
 		return syscall.EIO
 	}
 	return nil

@@ -34,17 +34,18 @@ type File struct {
 	mu      sync.Mutex // guards the fields below; never held during a request
 	open    *openState
 	locks   map[string]*heldLocks // by owner
-	pending []pendingWrite
-	failed  map[string]bool // owners to whom lost data has not been reported yet
-	spoiled bool            // data of anybody is lost, and that has not been reported yet
-	losses  uint64          // how often that has happened
+	pending []*pendingWrite
+	failed  map[string]bool          // owners to whom lost data has not been reported yet
+	killed  map[string]chan struct{} // owners whose locks are uncertain, see Release; closed when they are released
+	spoiled bool                     // data of anybody is lost, and that has not been reported yet
+	losses  uint64                   // how often that has happened
 
 	// Guarded by the mu of the delegation.
 	written    bool   // the server may not have executed the last write
 	last       uint32 // its number
 	habit      habit
-	name       string     // with which it was created; may be empty
-	committing sync.Mutex // one COMMIT at a time
+	name       string        // with which it was created; may be empty
+	committing chan struct{} // has an element during a COMMIT
 }
 
 type heldLocks struct {
@@ -53,10 +54,10 @@ type heldLocks struct {
 	lost bool // released by the server: the owner gets EIO until it has unlocked all
 }
 
-// pendingWrite is uncommitted data, which a restart of the server may lose.
+// pendingWrite is uncommitted data, which a restart of the server may lose. Guarded by File.mu.
 type pendingWrite struct {
 	off    uint64
-	data   []byte // empty after discard
+	data   []byte // nil when it is not pending any more
 	verf   [8]byte
 	owners []string // of the locks under which it was written
 }
@@ -73,7 +74,8 @@ func (c *Client) file(fileid uint64, fh []byte) *File {
 	defer c.smu.Unlock()
 	f := c.files[fileid]
 	if f == nil {
-		f = &File{c: c, fileid: fileid, fh: fh, locks: map[string]*heldLocks{}, failed: map[string]bool{}}
+		f = &File{c: c, fileid: fileid, fh: fh, locks: map[string]*heldLocks{}, failed: map[string]bool{}, killed: map[string]chan struct{}{},
+			committing: make(chan struct{}, 1)}
 		c.files[fileid] = f
 	}
 	f.users++
@@ -260,10 +262,7 @@ func (f *File) close(by Caller) error {
 	cerr := f.c.closeState(by, f.open)
 	f.mu.Lock()
 	f.open, f.locks, f.failed = nil, map[string]*heldLocks{}, map[string]bool{}
-	for _, p := range f.pending {
-		f.c.pending.Add(-int64(len(p.data)))
-	}
-	f.pending = nil
+	f.dropPending(f.pending...)
 	f.mu.Unlock()
 	if err == nil {
 		err = cerr
@@ -299,45 +298,50 @@ func (f *File) markLost(owner string, l *heldLocks) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	l.lost = true
-	for k := range f.pending {
-		if slices.Contains(f.pending[k].owners, owner) {
-			f.discard(k)
+	for _, w := range slices.Clone(f.pending) {
+		if slices.Contains(w.owners, owner) {
+			f.dropPending(w)
+			for _, o := range w.owners {
+				f.failed[o] = true
+			}
 		}
 	}
 }
 
-// discard drops the k-th pending write. The next fsync or close of its owners, or of anybody if it has none, returns an error.
-// Called with mu held.
-func (f *File) discard(k int) {
-	w := &f.pending[k]
-	if len(w.data) == 0 {
-		return
+// dropPending forgets writes, if that has not happened yet. Called with mu held.
+func (f *File) dropPending(writes ...*pendingWrite) {
+	for _, w := range writes {
+		f.c.pending.Add(-int64(len(w.data)))
+		w.data = nil
 	}
-	f.c.pending.Add(-int64(len(w.data)))
-	w.data = nil
-	if len(w.owners) == 0 { // the kernel names none for a file that it caches
+	f.pending = slices.DeleteFunc(f.pending, func(w *pendingWrite) bool { return w.data == nil })
+}
+
+// discard drops writes that are lost, unless they have been committed.
+func (f *File) discard(writes ...*pendingWrite) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if slices.ContainsFunc(writes, func(w *pendingWrite) bool { return w.data != nil }) {
+		f.dropPending(writes...)
 		f.spoil()
-	}
-	for _, owner := range w.owners {
-		f.failed[owner] = true
 	}
 }
 
-// An Opener is one open(2) of a File. As with a local disk, each one hears once that data of the file was lost, whoever
-// has heard of it before.
-type Opener struct{ heard uint64 } // File.losses; guarded by File.mu
+// An Opener is one open(2) of a File. As with a local disk, each one hears by its next fsync that data of the file was lost,
+// whoever has heard of it before.
+type Opener struct{ heard, opened uint64 } // File.losses at these times; guarded by File.mu
 
 // Bystander never hears of lost data, and leaves that to others. It is for the close of a file that was only read.
 var Bystander = new(Opener)
 
-// Opener returns a new one. It hears of earlier losses only if nobody has yet.
+// Opener returns a new one. It hears of earlier losses only by an fsync, and only if nobody has yet.
 func (f *File) Opener() *Opener {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.spoiled {
-		return &Opener{}
+		return &Opener{opened: f.losses}
 	}
-	return &Opener{heard: f.losses}
+	return &Opener{heard: f.losses, opened: f.losses}
 }
 
 // spoil records that data of anybody is lost. Called with mu held.
@@ -346,25 +350,28 @@ func (f *File) spoil() {
 	f.losses++
 }
 
-// hears reports whether an opener has to hear of that. Called with mu held.
-func (f *File) hears(o *Opener) (news bool) {
-	switch o {
-	case Bystander:
-		return false
-	case nil:
-		news = f.spoiled
-	default:
-		news, o.heard = o.heard != f.losses, f.losses
+// hears reports whether an opener has to hear of that. Only an fsync settles it: a close may be that of a child process,
+// which has inherited the file and ignores the result. Called with mu held.
+func (f *File) hears(o *Opener, syncs bool) (news bool) {
+	if o == nil {
+		news, f.spoiled = f.spoiled, false
+		return news
 	}
-	f.spoiled = false
+	if !syncs {
+		return max(o.heard, o.opened) != f.losses
+	}
+	news, o.heard, f.spoiled = o.heard != f.losses, f.losses, false
 	return news
 }
 
-// failure returns EIO, once, if data that the caller wrote is lost.
-func (f *File) failure(by Caller) (err error) {
+// failure returns EIO if data of the caller is lost, for an fsync or a close.
+func (f *File) failure(by Caller, syncs bool) (err error) {
+	if by.Opener == Bystander {
+		return nil
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.hears(by.Opener) {
+	if f.hears(by.Opener, syncs) {
 		err = syscall.EIO
 	}
 	for _, owner := range by.Owners {

@@ -1,6 +1,8 @@
 package client
 
 import (
+	"slices"
+
 	"appliance/nfs/proto"
 )
 
@@ -100,7 +102,7 @@ func (f *File) writeOnce(by Caller, off uint64, data []byte) error {
 		at := encodeWrite(o, s, off, data, proto.Unstable)
 		kept = o.e.B[at : at+n]
 	}, func(r *results) error {
-		w := pendingWrite{off: off, data: kept, owners: by.Owners}
+		w := &pendingWrite{off: off, data: kept, owners: by.Owners}
 		if _, err := parseWrite(r, &w.verf); err != nil {
 			return err
 		}
@@ -108,12 +110,28 @@ func (f *File) writeOnce(by Caller, off uint64, data []byte) error {
 		f.pending = append(f.pending, w)
 		f.mu.Unlock()
 		f.c.pending.Add(int64(n))
+		f.c.commitSoon()
 		return nil
 	}})
 	if err == nil && f.c.pending.Load() > maxPending {
 		err = f.c.commitAll(by)
 	}
 	return err
+}
+
+// commitSoon has all files committed after syncEvery. Data that stayed uncommitted would be sent again after the next
+// restart of the server, over all that other hosts have written since.
+func (c *Client) commitSoon() {
+	if !c.commitDue.CompareAndSwap(false, true) {
+		return
+	}
+	c.wg.Go(func() {
+		if c.sleep(Caller{}, syncEvery) == nil {
+			c.commitDue.Store(false)
+			// After an error the data stays, and its fsync tries again.
+			_ = do0(c, Caller{}, func(*delegation) error { return nil }, func() error { return c.commitAll(Caller{}) })
+		}
+	})
 }
 
 // commitAll commits all files to free the memory of uncommitted data.
@@ -188,33 +206,43 @@ func (f *File) fsync(by Caller) error {
 	if err := f.commit(by); err != nil {
 		return err
 	}
-	return f.failure(by)
+	return f.failure(by, true)
 }
 
 func (f *File) commit(by Caller) error {
-	f.committing.Lock()
-	defer f.committing.Unlock()
+	if err := f.c.acquire(by, f.committing); err != nil {
+		return err
+	}
+	defer func() { <-f.committing }()
 	for {
 		f.mu.Lock()
-		n, s := len(f.pending), f.open
+		writes, s := slices.Clone(f.pending), f.open
 		f.mu.Unlock()
-		if n == 0 || s == nil {
+		if len(writes) == 0 || s == nil {
 			return nil
 		}
-		all, err := f.commitOnce(by, s, n)
-		if err != nil || all {
+		if err := f.c.doOpen(by, f, s, f.commitOf(s, writes)); err != nil {
 			return err
 		}
-		// The server has restarted and lost data: send it again.
-		if err := f.resend(by, s, n); err != nil {
+		if resent, err := f.resend(by, s, writes); err != nil || !resent {
 			return err
 		}
 	}
 }
 
-// commitOnce commits the first n pending writes; all is false when the server has lost some.
-func (f *File) commitOnce(by Caller, s *openState, n int) (all bool, err error) {
-	err = f.c.doOpen(by, f, s, request{func(o *ops) {
+// commitOf returns the request that commits pending writes, and drops them unless a restart of the server may have lost some. If
+// the caller is killed, the reply may come after that to a later COMMIT.
+func (f *File) commitOf(s *openState, writes []*pendingWrite) request {
+	var servers map[[8]byte]bool // verifiers of the writes before the COMMIT
+	return request{func(o *ops) {
+		servers = map[[8]byte]bool{}
+		f.mu.Lock()
+		for _, w := range writes {
+			if w.data != nil {
+				servers[w.verf] = true
+			}
+		}
+		f.mu.Unlock()
 		o.putfh(s.fh)
 		o.op(proto.OpCommit)
 		o.e.U64(0)
@@ -227,53 +255,37 @@ func (f *File) commitOnce(by Caller, s *openState, n int) (all bool, err error) 
 			return err
 		}
 		var verf [8]byte
-		copy(verf[:], r.d.Fixed(8))
-		if r.d.Err() != nil {
-			return r.d.Err()
-		}
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		for _, w := range f.pending[:n] {
-			if w.verf != verf && len(w.data) > 0 {
-				return nil
-			}
-		}
-		for _, w := range f.pending[:n] {
-			f.c.pending.Add(-int64(len(w.data)))
-		}
-		f.pending = append([]pendingWrite(nil), f.pending[n:]...)
-		all = true
-		return nil
-	}})
-	return all, err
-}
-
-func (f *File) resend(by Caller, s *openState, n int) error {
-	for k := range n {
-		f.mu.Lock()
-		w := f.pending[k]
-		f.mu.Unlock()
-		if len(w.data) == 0 {
-			continue
-		}
-		err := f.c.doOpen(by, f, s, request{func(o *ops) { encodeWrite(o, s, w.off, w.data, proto.Unstable) }, f.noteResent(k)})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// noteResent records the new verifier of the k-th pending write.
-func (f *File) noteResent(k int) func(*results) error {
-	return func(r *results) error {
-		var verf [8]byte
-		_, err := parseWrite(r, &verf)
-		if err == nil {
+		if copy(verf[:], r.d.Fixed(8)); r.d.Err() == nil && len(servers) == 1 && servers[verf] {
 			f.mu.Lock()
-			f.pending[k].verf = verf
+			f.dropPending(writes...)
 			f.mu.Unlock()
 		}
-		return err
+		return r.d.Err()
+	}}
+}
+
+// resend sends those writes again that are still pending, and reports whether there were any.
+func (f *File) resend(by Caller, s *openState, writes []*pendingWrite) (resent bool, err error) {
+	for _, w := range writes {
+		if r, pending := f.rewrite(s, w); pending {
+			if err := f.c.doOpen(by, f, s, r); err != nil {
+				return false, err
+			}
+			resent = true
+		}
 	}
+	return resent, nil
+}
+
+// rewrite returns the request that sends a write again, if that is still pending.
+func (f *File) rewrite(s *openState, w *pendingWrite) (r request, pending bool) {
+	f.mu.Lock()
+	data := w.data
+	f.mu.Unlock()
+	return request{func(o *ops) { encodeWrite(o, s, w.off, data, proto.Unstable) }, func(r *results) error {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		_, err := parseWrite(r, &w.verf)
+		return err
+	}}, data != nil
 }

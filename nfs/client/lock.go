@@ -76,7 +76,52 @@ func (f *File) lock(by Caller, owner string, r lockrange.Range) error {
 	if errors.Is(err, proto.ErrDenied) {
 		return syscall.EAGAIN
 	}
+	if err == syscall.EINTR { // the lock may still be granted
+		f.mu.Lock()
+		f.noteKilled(owner)
+		f.mu.Unlock()
+	}
 	return err
+}
+
+// noteKilled makes the next Release of an owner wait for all running requests. Called with mu held.
+func (f *File) noteKilled(owner string) {
+	if _, known := f.killed[owner]; !known {
+		f.killed[owner] = nil
+	}
+}
+
+// releaseLater releases the locks of a process that was killed during a request, when that has its reply.
+func (f *File) releaseLater(owner string) {
+	done := make(chan struct{})
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.killed[owner] != nil {
+		return
+	}
+	f.killed[owner] = done
+	f.c.wg.Go(func() {
+		defer close(done)
+		f.c.gate.lock()
+		f.c.gate.unlock()
+		_ = f.releaseNow(Caller{Opener: Bystander}, owner) // fails if the file or the client was closed
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		delete(f.killed, owner)
+	})
+}
+
+// awaitRelease returns when releaseLater has ended: the kernel gives a new process the owner of an old one.
+func (f *File) awaitRelease(by Caller, owner string) error {
+	f.mu.Lock()
+	done := f.killed[owner]
+	f.mu.Unlock()
+	for done != nil && !closed(done) {
+		if err := f.c.sleep(by, lockPollMin); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // unlockRange releases a range. Data is committed first, because the next holder must see it even if the
@@ -157,7 +202,7 @@ func (f *File) release(by Caller, owner string) error {
 	if err != nil {
 		return err
 	}
-	return f.failure(by)
+	return f.failure(by, false)
 }
 
 // testLock returns a lock of another owner that conflicts with r.

@@ -3,6 +3,7 @@ package client
 import (
 	"errors"
 	"maps"
+	"slices"
 	"time"
 
 	"appliance/nfs/lockrange"
@@ -224,7 +225,7 @@ func (c *Client) reclaimOpen(by Caller, s *openState) error {
 
 func (c *Client) reclaimFile(by Caller, f *File) error {
 	f.mu.Lock()
-	s, pending := f.open, f.pending
+	s, pending := f.open, slices.Clone(f.pending)
 	locks := maps.Clone(f.locks)
 	f.mu.Unlock()
 	if s == nil {
@@ -235,24 +236,30 @@ func (c *Client) reclaimFile(by Caller, f *File) error {
 			return err
 		}
 	}
-	late := s.late || s.lost.Load()
+	late := s.late
 	s.late = false
-	if late {
-		return nil // others may have written meanwhile. If the server has lost data, the next commit returns an error
+	if late && !s.lost.Load() && len(pending) > 0 { // the server has the data unless it has restarted
+		r := f.commitOf(s, pending)
+		if err := c.sendRecovery(by, r.build, r.parse); serverRestarted(err) {
+			return err
+		}
 	}
-	for k := range pending {
-		if len(pending[k].data) == 0 {
+	if late || s.lost.Load() { // nothing is sent again: others may have written since
+		f.discard(pending...)
+		return nil
+	}
+	for _, w := range pending {
+		r, needed := f.rewrite(s, w)
+		if !needed {
 			continue
 		}
-		err := c.sendRecovery(by, func(o *ops) { encodeWrite(o, s, pending[k].off, pending[k].data, proto.Unstable) }, f.noteResent(k))
+		err := c.sendRecovery(by, r.build, r.parse)
 		if serverRestarted(err) {
 			return err
 		}
 		if err != nil {
 			c.cfg.Log.Error("written data lost in a restart of the server", "err", err)
-			f.mu.Lock()
-			f.discard(k)
-			f.mu.Unlock()
+			f.discard(w)
 		}
 	}
 	return nil

@@ -178,6 +178,9 @@ func (c *Client) Sync(by Caller, dir []byte) error {
 // Lock acquires a byte-range lock, or returns EAGAIN if there is a conflicting one. An owner that
 // has lost a lock must release it first.
 func (f *File) Lock(by Caller, owner string, r lockrange.Range) error {
+	if err := f.awaitRelease(by, owner); err != nil {
+		return err
+	}
 	return do0(f.c, by, func(*delegation) error { return f.lockHere(owner, r) }, func() error { return f.lock(by, owner, r) })
 }
 
@@ -203,13 +206,29 @@ func (f *File) Unlock(by Caller, owner string, r lockrange.Range) error {
 // Release releases all locks of an owner and its state on the server, and returns an error, once,
 // if data of the caller is lost. The server has all data then, so that the loss of one machine, this host or the
 // server, does not lose any.
+// If the caller is killed, that goes on in the background.
 func (f *File) Release(by Caller, owner string) error {
+	f.mu.Lock()
+	_, killed := f.killed[owner]
+	f.mu.Unlock()
+	if killed {
+		f.releaseLater(owner)
+		return f.failure(by, false)
+	}
+	err := f.releaseNow(by, owner)
+	if err == syscall.EINTR {
+		f.releaseLater(owner)
+	}
+	return err
+}
+
+func (f *File) releaseNow(by Caller, owner string) error {
 	return do0(f.c, by, func(d *delegation) error {
 		f.unlockHere(owner, lockrange.Range{End: ^uint64(0)})
 		if err := d.deliver(by, f); err != nil {
 			return err
 		}
-		return f.failure(by)
+		return f.failure(by, false)
 	}, func() error { return f.release(by, owner) })
 }
 

@@ -344,6 +344,9 @@ func TestEveryWriterHearsOfLostData(t *testing.T) {
 	_, err = first.WriteAt([]byte("new"), 10)
 	must(t, errors.Join(err, other.Sync()))
 	must(t, open("f", os.O_RDONLY).Close())
+	inherited, err := unix.FcntlInt(first.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	must(t, err)
+	wantErr(t, unix.Close(inherited), syscall.EIO)
 	for _, f := range []*os.File{open("f", os.O_RDWR), second, first} { // PostgreSQL opens files anew to sync them
 		wantErr(t, f.Sync(), syscall.EIO)
 		must(t, f.Sync())

@@ -20,7 +20,9 @@ import (
 
 	nfsclient "appliance/nfs/client"
 	"appliance/nfs/proto"
+	"appliance/nfs/rpc"
 	"appliance/nfs/store"
+	"appliance/nfs/xdr"
 	"appliance/raft/needs"
 
 	"golang.org/x/sys/unix"
@@ -62,11 +64,19 @@ func (r *rig) disk() string {
 	x := mustExport(r)
 	x.mu.Lock()
 	x.closed = true
+	x.mu.Unlock()
+	r.disconnect()
+	return r.copied()
+}
+
+// disconnect ends the server's connections.
+func (r *rig) disconnect() {
+	x := mustExport(r)
+	x.mu.Lock()
+	defer x.mu.Unlock()
 	for c := range x.conns {
 		c.c.Close()
 	}
-	x.mu.Unlock()
-	return r.copied()
 }
 
 func (r *rig) copied() string {
@@ -94,13 +104,14 @@ func (x *export) isClosed() bool {
 // host is a client whose network can be cut.
 type host struct {
 	*nfsclient.Client
-	r    *rig
-	mu   sync.Mutex
-	up   chan struct{} // closed while the network works
-	late string        // a request that contains it arrives when free is closed
-	free chan struct{}
-	sent atomic.Int64 // parts of requests
-	deaf atomic.Bool  // replies are lost; it must be reset after the end of the connection
+	r      *rig
+	mu     sync.Mutex
+	up     chan struct{} // closed while the network works
+	late   string        // a request that contains it arrives when free is closed
+	free   chan struct{}
+	sent   atomic.Int64         // parts of requests
+	before func(request []byte) // called before it arrives; nil: nothing
+	deaf   atomic.Bool          // replies are lost
 }
 
 func (r *rig) host(owner string) *host { return r.hostWith(nfsclient.Config{Owner: owner}) }
@@ -201,8 +212,11 @@ func (l *link) deliver() {
 				return
 			}
 			l.h.mu.Lock()
-			late, free := l.h.late, l.h.free
+			late, free, before := l.h.late, l.h.free, l.h.before
 			l.h.mu.Unlock()
+			if before != nil {
+				before(b)
+			}
 			if late != "" && bytes.Contains(b, []byte(late)) {
 				go func() {
 					<-free
@@ -816,4 +830,32 @@ func (m *model) check(h *host) {
 		}
 		must(m.r.t, f.Close(never))
 	}
+}
+
+// The reply to the return of a volume is lost. The host keeps its locks, and can release them.
+func TestLostReplyToAReturn(t *testing.T) {
+	alone(t, func(r *rig, a *host) {
+		f := r.file(a.Client, "f")
+		r.lock(f, nil)
+		var once sync.Once
+		a.mu.Lock()
+		a.before = func(request []byte) {
+			if call, err := rpc.DecodeCall(xdr.NewDecoder(request[min(rpc.MarkLen, len(request)):])); err == nil && call.Prog == rpc.DelegationProgram && call.Proc == proto.ProcReturn {
+				once.Do(func() { a.deaf.Store(true) })
+			}
+		}
+		a.mu.Unlock()
+		g := r.file(r.client("b"), "f")
+		time.Sleep(time.Second)
+		if !a.deaf.Load() {
+			t.Fatal("no reply was lost")
+		}
+		a.deaf.Store(false)
+		r.disconnect()
+		time.Sleep(5 * time.Second)
+		r.lock(g, syscall.EAGAIN)
+		must(t, f.Write(holder, 0, []byte("still locked")))
+		must(t, f.Release(holder, "o"))
+		r.lock(g, nil)
+	})
 }

@@ -14,7 +14,6 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	nfsclient "appliance/nfs/client"
@@ -558,23 +557,5 @@ func TestRepeatedWhileRunning(t *testing.T) {
 	time.AfterFunc(300*time.Millisecond, func() { close(goOn) }) // the request arrives again before
 	if err := <-made; err != nil {
 		t.Errorf("one mkdir: %v", err)
-	}
-}
-
-// Data that was not committed is sent again after a crash. If that fails, the next commit does, also if the writer has no
-// lock owner, like the kernel's cache.
-func TestFailedResendIsReported(t *testing.T) {
-	for _, by := range []nfsclient.Caller{never, holder} {
-		synctest.Test(t, func(t *testing.T) {
-			r := newTimelessRig(t)
-			f := r.file(r.host("a").Client, "f")
-			before := r.copied()
-			must(t, f.Write(by, 0, []byte("data")))
-			r.o.Reserve = 1 << 62
-			r.restartWith(before)
-			if err := f.Commit(by); err != syscall.EIO {
-				t.Errorf("commit by %v: %v", by.Owners, err)
-			}
-		})
 	}
 }

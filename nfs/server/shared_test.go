@@ -1,0 +1,194 @@
+package server
+
+import (
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	nfsclient "appliance/nfs/client"
+)
+
+// shared runs a test with a host a that has the file f open, without a delegation.
+func shared(t *testing.T, test func(r *rig, a *host, f *nfsclient.File)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		a := r.host("a")
+		test(r, a, r.file(a.Client, "f"))
+	})
+}
+
+func (r *rig) wantData(f *nfsclient.File, want string) {
+	r.t.Helper()
+	got := make([]byte, 100)
+	if n, err := f.Read(never, 0, got); err != nil || string(got[:n]) != want {
+		r.t.Errorf("the file has %q, not %q: %v", got[:n], want, err)
+	}
+}
+
+// Data that was not committed is sent again after a crash. If that fails, the next fsync of each opener does.
+func TestFailedResendIsReported(t *testing.T) {
+	for _, by := range []nfsclient.Caller{never, holder} { // the kernel's cache has no lock owner
+		shared(t, func(r *rig, _ *host, f *nfsclient.File) {
+			by.Opener = f.Opener()
+			before, other := r.copied(), nfsclient.Caller{Owners: []string{"other"}, Opener: f.Opener()}
+			must(t, f.Write(by, 0, []byte("data")))
+			r.o.Reserve = 1 << 62
+			r.restartWith(before)
+			time.Sleep(5 * time.Second)
+			must(t, f.Release(nfsclient.Caller{Owners: by.Owners, Opener: nfsclient.Bystander}, "o"))
+			for _, by := range []nfsclient.Caller{other, by} {
+				if err := f.Commit(by); err != syscall.EIO {
+					t.Errorf("commit by %v: %v", by.Owners, err)
+				}
+			}
+		})
+	}
+}
+
+// The reply to the fsync of a killed process comes after that to a later one, and after another write.
+func TestKilledDuringFsync(t *testing.T) {
+	shared(t, func(r *rig, a *host, f *nfsclient.File) {
+		must(t, f.Write(never, 0, []byte("first")))
+		a.cut()
+		if err := f.Commit(r.within(100 * time.Millisecond)); err != syscall.EINTR {
+			t.Fatal(err)
+		}
+		r.disconnect()
+		time.AfterFunc(100*time.Millisecond, a.heal)
+		must(t, f.Commit(never))
+		must(t, f.Write(never, 0, []byte("later")))
+		synctest.Wait()
+		must(t, f.Commit(never))
+		a.cut() // it cannot send anything again
+		r.crash()
+		time.Sleep(time.Minute)
+		r.wantData(r.file(r.client("b"), "f"), "later")
+	})
+}
+
+// A process is killed while it waits for the server. Another one on its host keeps the file open.
+func TestKilledProcessKeepsNoLock(t *testing.T) {
+	for what, request := range map[string]func(*rig, *host, *nfsclient.File) error{
+		"lock": func(r *rig, a *host, f *nfsclient.File) error {
+			a.cut()
+			defer f.Release(r.within(0), "o")
+			return f.Lock(r.within(100*time.Millisecond), "o", whole)
+		},
+		"close": func(r *rig, a *host, f *nfsclient.File) error {
+			r.lock(f, nil)
+			must(t, f.Write(holder, 0, []byte("data")))
+			a.cut()
+			return f.Release(r.within(100*time.Millisecond), "o")
+		},
+		"close after the background commit has begun": func(r *rig, a *host, f *nfsclient.File) error {
+			r.lock(f, nil)
+			must(t, f.Write(holder, 0, []byte("data")))
+			a.cut()
+			time.Sleep(2 * time.Second)
+			return f.Release(r.within(100*time.Millisecond), "o")
+		},
+	} {
+		for _, heir := range []bool{false, true} { // a new process gets its lock owner
+			shared(t, func(r *rig, a *host, f *nfsclient.File) {
+				if err := request(r, a, f); err != syscall.EINTR {
+					t.Fatalf("%s: %v", what, err)
+				}
+				time.AfterFunc(time.Second, a.heal)
+				var want error
+				if heir {
+					r.lock(f, nil)
+					want = syscall.EAGAIN
+				}
+				time.Sleep(5 * time.Second)
+				if err := r.file(r.client("b"), "f").Lock(never, "o", whole); err != want {
+					t.Errorf("killed in %s, lock owner used again: %v: another host gets %v", what, heir, err)
+				}
+			})
+		}
+	}
+}
+
+// A write without fsync is not sent again long after, over the data of another host.
+func TestOldWritesAreNotRepeated(t *testing.T) {
+	shared(t, func(r *rig, _ *host, f *nfsclient.File) {
+		must(t, f.Write(never, 0, []byte("old")))
+		time.Sleep(2 * time.Second)
+		g := r.file(r.client("b"), "f")
+		must(t, g.Write(never, 0, []byte("new")))
+		must(t, g.Commit(never))
+		r.restart()
+		time.Sleep(time.Minute)
+		r.wantData(g, "new")
+	})
+}
+
+// A host misses the grace period. It cannot know who has written since, so its uncommitted data is lost, and it says so.
+func TestLateHostRepeatsNoWrites(t *testing.T) {
+	shared(t, func(r *rig, a *host, f *nfsclient.File) {
+		must(t, f.Write(never, 0, []byte("old")))
+		a.cut()
+		r.crash()
+		time.Sleep(time.Minute)
+		g := r.file(r.client("b"), "f")
+		must(t, g.Write(never, 0, []byte("new")))
+		must(t, g.Commit(never))
+		a.heal()
+		if err := f.Commit(never); err != syscall.EIO {
+			t.Errorf("commit: %v", err)
+		}
+		r.wantData(g, "new")
+	})
+}
+
+// The write of a killed process arrives late. Its lock is kept until then.
+func TestKilledWriterKeepsItsLockForTheWrite(t *testing.T) {
+	shared(t, func(r *rig, a *host, f *nfsclient.File) {
+		g := r.file(r.client("b"), "f")
+		r.lock(f, nil)
+		a.mu.Lock()
+		a.late, a.free = "slow data", make(chan struct{})
+		a.mu.Unlock()
+		by := r.within(time.Second)
+		by.Owners = holder.Owners
+		if err := f.Write(by, 0, []byte("slow data")); err != syscall.EINTR {
+			t.Fatal(err)
+		}
+		must(t, f.Release(holder, "o"))
+		time.Sleep(time.Second)
+		r.lock(g, syscall.EAGAIN)
+		close(a.free)
+		time.Sleep(time.Second)
+		r.lock(g, nil)
+		r.wantData(g, "slow data")
+	})
+}
+
+// A file with uncommitted data was removed while its host was away. Other files are not affected.
+func TestLostFileSpoilsNoOther(t *testing.T) {
+	shared(t, func(r *rig, a *host, f *nfsclient.File) {
+		must(t, f.Write(never, 0, []byte("data")))
+		a.cut()
+		r.crash()
+		time.Sleep(time.Minute)
+		must(t, r.client("b").Remove(never, nil, "f"))
+		a.heal()
+		g := r.file(a.Client, "g")
+		for i := range uint64(8) {
+			must(t, g.Write(never, i<<20, make([]byte, 1<<20)))
+		}
+		if err := f.Commit(never); err != syscall.EIO {
+			t.Errorf("commit of the lost data: %v", err)
+		}
+	})
+}
+
+// A connection stays open, but its replies are lost, also that to the renewal of the lease.
+func TestSilentConnectionIsReplaced(t *testing.T) {
+	shared(t, func(r *rig, a *host, f *nfsclient.File) {
+		a.deaf.Store(true)
+		time.AfterFunc(20*time.Second, func() { a.deaf.Store(false) })
+		must(t, f.Write(r.within(10*time.Minute), 0, []byte("data")))
+	})
+}
