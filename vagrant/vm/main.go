@@ -138,11 +138,12 @@ func decode[T any](text string, err error) (T, error) {
 // eventually repeats a check.
 func eventually(ctx context.Context, length time.Duration, check func() error) error {
 	for end := time.Now().Add(length); ; {
+		began := time.Now()
 		err := check()
 		if err == nil || time.Now().After(end) || ctx.Err() != nil {
 			return err
 		}
-		time.Sleep(time.Second)
+		time.Sleep(max(time.Second, 4*time.Since(began))) // a login takes all of an emulated processor, which the guest needs
 	}
 }
 
