@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"appliance/vagrant"
 )
 
 func TestGrowth(t *testing.T) {
@@ -148,5 +150,14 @@ func TestGrowthOfProcessesThatLive(t *testing.T) {
 				t.Errorf("said %q, want %q", said, tt.grown)
 			}
 		})
+	}
+}
+
+// A single scenario has no earlier sizes, also if a slow machine needs long for it.
+func TestNoGrowthInOneScenario(t *testing.T) {
+	r := &run{report: &Report{Took: 2 * growthTime}, sizes: []map[string]Size{{"mm1": {Of: "mm1", Memory: 1 << 20}}}}
+	r.cluster.Machines = []vagrant.Machine{{Name: "mm1", Role: vagrant.RoleMaster}}
+	if r.growth(); !r.report.Good() {
+		t.Error(r.report.Grown)
 	}
 }

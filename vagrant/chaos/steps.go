@@ -62,7 +62,11 @@ const (
 
 // retryStep carries out a step, and retries it while it is refused.
 func (r *run) retryStep(ctx context.Context, st Step) (Active, error) {
-	for ends := time.Now().Add(retryTime); ; sleep.For(ctx, retryPause) {
+	patience := retryTime
+	if st.Replaced { // losses have no timetable, and all must be counted
+		patience = settleTime
+	}
+	for ends := time.Now().Add(patience); ; sleep.For(ctx, retryPause) {
 		next, nextM := r.next, r.nextM
 		a, err := r.runStep(ctx, st)
 		if err == nil || ctx.Err() != nil || !refused(err) || time.Now().After(ends) {
