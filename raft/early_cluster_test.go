@@ -134,7 +134,7 @@ func TestFollowerGetsEntriesSoonAfterALongFault(t *testing.T) {
 			set(other, logs[other], false)
 			back := time.Now()
 			rafttest.Eventually(t, "entry on the follower", func() bool { return other.Node.Replica().Applied() >= index })
-			if took := time.Since(back); took > 5*time.Second {
+			if took := time.Since(back); took > 7*time.Second { // the pause would end after 8 s
 				t.Errorf("it gets entries after %s", took)
 			}
 		})

@@ -205,7 +205,7 @@ func (c *Client) take() error {
 	return nil
 }
 
-// hasLoss reports whether an opener of the file has to get an error.
+// hasLoss reports whether the file has lost its open, a lock, or data that was written under one.
 func (f *File) hasLoss() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -921,7 +921,7 @@ func (c *Client) reopen(lost *delegation) error {
 	return nil
 }
 
-// spoil makes the next commit of a file fail.
+// spoil makes the next fsync of each opener of a file fail.
 func (c *Client) spoil(fileid uint64) {
 	c.smu.Lock()
 	f := c.files[fileid]

@@ -27,6 +27,8 @@ type File struct {
 	fileid uint64
 	fh     []byte
 
+	committing chan struct{} // has an element during a COMMIT
+
 	life  sync.Mutex // held during OPEN and CLOSE
 	users int        // references to the struct; guarded by Client.smu
 	refs  int        // openers; guarded by life
@@ -41,11 +43,10 @@ type File struct {
 	losses  uint64                   // how often that has happened
 
 	// Guarded by the mu of the delegation.
-	written    bool   // the server may not have executed the last write
-	last       uint32 // its number
-	habit      habit
-	name       string        // with which it was created; may be empty
-	committing chan struct{} // has an element during a COMMIT
+	written bool   // the server may not have executed the last write
+	last    uint32 // its number
+	habit   habit
+	name    string // with which it was created; may be empty
 }
 
 type heldLocks struct {
@@ -329,7 +330,7 @@ func (f *File) discard(writes ...*pendingWrite) {
 
 // An Opener is one open(2) of a File. As with a local disk, each one hears by its next fsync that data of the file was lost,
 // whoever has heard of it before.
-type Opener struct{ heard, opened uint64 } // File.losses at these times; guarded by File.mu
+type Opener struct{ heard, opened uint64 } // File.losses at its last fsync, and when it was opened; guarded by File.mu
 
 // Bystander never hears of lost data, and leaves that to others. It is for the close of a file that was only read.
 var Bystander = new(Opener)

@@ -107,10 +107,12 @@ func (f *File) writeOnce(by Caller, off uint64, data []byte) error {
 			return err
 		}
 		f.mu.Lock()
-		f.pending = append(f.pending, w)
-		f.mu.Unlock()
-		f.c.pending.Add(int64(n))
-		f.c.commitSoon()
+		defer f.mu.Unlock()
+		if f.open != nil { // else the caller was killed, and has closed the file
+			f.pending = append(f.pending, w)
+			f.c.pending.Add(int64(n))
+			f.c.commitSoon()
+		}
 		return nil
 	}})
 	if err == nil && f.c.pending.Load() > maxPending {
@@ -134,7 +136,7 @@ func (c *Client) commitSoon() {
 	})
 }
 
-// commitAll commits all files to free the memory of uncommitted data.
+// commitAll commits all files.
 func (c *Client) commitAll(by Caller) error {
 	c.smu.Lock()
 	var fs []*File

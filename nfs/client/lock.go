@@ -178,7 +178,7 @@ func (f *File) encodeUnlock(o *ops, s *openState, l *heldLocks, rng lockrange.Ra
 	o.e.U64(rng.Length())
 }
 
-// release releases all locks of an owner and its state on the server, and returns an error, once,
+// release releases all locks of an owner and its state on the server, and returns an error
 // if data of the caller is lost.
 func (f *File) release(by Caller, owner string) error {
 	err := f.unlockRange(by, owner, lockrange.Range{End: ^uint64(0)})

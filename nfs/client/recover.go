@@ -236,15 +236,14 @@ func (c *Client) reclaimFile(by Caller, f *File) error {
 			return err
 		}
 	}
-	late := s.late
-	s.late = false
-	if late && !s.lost.Load() && len(pending) > 0 { // the server has the data unless it has restarted
+	if s.late && !s.lost.Load() && len(pending) > 0 { // the server has the data unless it has restarted
 		r := f.commitOf(s, pending)
 		if err := c.sendRecovery(by, r.build, r.parse); serverRestarted(err) {
 			return err
 		}
 	}
-	if late || s.lost.Load() { // nothing is sent again: others may have written since
+	if s.late || s.lost.Load() { // nothing is sent again: others may have written since
+		s.late = false
 		f.discard(pending...)
 		return nil
 	}

@@ -351,7 +351,7 @@ func TestCopyIsCompleteWhenItIsRecorded(t *testing.T) {
 	change("first")
 	p.recording.Lock()
 	p.Want([]string{"b"})
-	for caught := false; !caught; time.Sleep(50 * time.Millisecond) {
+	for caught, end := false, time.Now().Add(10*time.Second); !caught && time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 		p.mu.Lock()
 		caught = p.links["b"] != nil && p.links["b"].acked >= acknowledged.Load()
 		p.mu.Unlock()

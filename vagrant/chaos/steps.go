@@ -54,8 +54,8 @@ func (r *run) neverDone() string {
 }
 
 const (
-	// retryTime limits the retries of a refused step: the machine of an earlier step
-	// may just be starting, or a leader being elected.
+	// retryTime limits the retries of a refused step, except for losses: the machine of an earlier
+	// step may just be starting, or a leader being elected.
 	retryTime  = 3 * time.Second
 	retryPause = 500 * time.Millisecond
 )

@@ -20,6 +20,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"appliance/raft/sleep"
 )
 
 // limit is for everything, on a machine with two cores.
@@ -143,7 +145,7 @@ func eventually(ctx context.Context, length time.Duration, check func() error) e
 		if err == nil || time.Now().After(end) || ctx.Err() != nil {
 			return err
 		}
-		time.Sleep(max(time.Second, 4*time.Since(began))) // a login takes all of an emulated processor, which the guest needs
+		sleep.For(ctx, min(max(time.Second, 4*time.Since(began)), 30*time.Second)) // a login takes all of an emulated processor, which the guest needs
 	}
 }
 
