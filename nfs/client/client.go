@@ -148,9 +148,8 @@ func (c *Client) Close() {
 	c.wg.Wait()
 }
 
-// renew renews the lease while the client is idle. It
-// reconnects immediately after a broken connection, even without requests, because a restarted
-// server waits until every client has reclaimed.
+// renew renews the lease while the client is idle. It reconnects immediately after a broken connection, even without
+// requests, because a restarted server waits until every client has reclaimed.
 func (c *Client) renew() {
 	defer c.wg.Done()
 	for {
@@ -273,7 +272,7 @@ func (c *Client) sleep(by Caller, d time.Duration) error {
 	return nil
 }
 
-// acquire adds an element to a semaphore.
+// acquire adds an element to a semaphore. It returns EINTR if the caller is killed before, or ErrClosed.
 func (c *Client) acquire(by Caller, sem chan struct{}) error {
 	for signal, poll := by.C, (<-chan time.Time)(nil); ; signal, poll = nil, time.After(fatalPoll) {
 		select {

@@ -102,7 +102,7 @@ func (f *File) releaseLater(owner string) {
 	f.killed[owner] = done
 	f.c.wg.Go(func() {
 		defer close(done)
-		f.c.gate.lock()
+		f.c.gate.lock() // waits for requests whose callers were killed
 		f.c.gate.unlock()
 		_ = f.releaseNow(Caller{Opener: Bystander}, owner) // fails if the file or the client was closed
 		f.mu.Lock()

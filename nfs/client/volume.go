@@ -205,7 +205,8 @@ func (f *File) Unlock(by Caller, owner string, r lockrange.Range) error {
 
 // Release releases all locks of an owner and its state on the server, and returns an error
 // if data of the caller is lost. The server has all data then, so that the loss of one machine, this host or the
-// server, does not lose any. If the caller is killed, that goes on in the background.
+// server, does not lose any. If the caller is killed, or was during an earlier request, that goes on in the
+// background. Lost data is EIO, an interruption EINTR.
 func (f *File) Release(by Caller, owner string) error {
 	f.mu.Lock()
 	_, killed := f.killed[owner]

@@ -1,0 +1,368 @@
+package client
+
+import (
+	"errors"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"appliance/nfs/proto"
+	"appliance/nfs/store"
+	"appliance/nfs/xdr"
+)
+
+// Here the changes of a delegation are queued, sent in batches, and kept until they are durable.
+
+// record queues a change. The replica calls it.
+func (d *delegation) record(r *store.Record) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	ch := change{no: d.next, r: r}
+	if r.Op == store.OpWrite {
+		ch.end = d.kept
+	}
+	d.next++
+	d.queue = append(d.queue, ch)
+	d.bytes += ch.size()
+	d.unsent += ch.size() + len(r.Data)
+	d.poke()
+	return nil
+}
+
+func (d *delegation) poke() {
+	select {
+	case d.wake <- struct{}{}:
+	default:
+	}
+}
+
+// stream sends changes until the delegation is over.
+func (d *delegation) stream() {
+	flights := make(chan struct{}, 4)
+	var syncing atomic.Bool // a request is running after which changes are durable
+	var sync <-chan time.Time
+	for {
+		now := false
+		select {
+		case <-d.over:
+			return
+		case <-d.wake:
+			if d.waiting() < batchSize {
+				time.Sleep(gather)
+			}
+			if sync != nil && d.idle() {
+				continue
+			}
+		case <-sync:
+			sync = nil
+			if now = d.unsaved(); !now {
+				d.clean()
+				continue
+			}
+		}
+		for again := true; again; {
+			d.mu.Lock()
+			if d.hurry || !syncing.Load() && d.large() {
+				now = true
+			}
+			b := d.batch(now, false)
+			if now {
+				syncing.Store(true)
+			}
+			again = d.sent < len(d.queue)
+			d.hurry = d.hurry && again
+			d.mu.Unlock()
+			flights <- struct{}{}
+			synced := now
+			d.c.wg.Go(func() {
+				b.send()
+				if synced {
+					syncing.Store(false)
+				}
+				<-flights
+			})
+			now = false
+		}
+		if sync == nil {
+			sync = time.After(syncEvery)
+		}
+	}
+}
+
+// idle reports whether there is nothing to send, because an fsync was faster.
+func (d *delegation) idle() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.sent == len(d.queue) && !d.large()
+}
+
+// large reports whether changes should become durable, to release their memory. Called with mu held.
+func (d *delegation) large() bool {
+	return d.bytes > maxQueued/2 || d.data.head-d.data.tail > maxUnsynced
+}
+
+func (d *delegation) unsaved() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return len(d.queue) > 0
+}
+
+// clean frees the memory of data that is durable.
+func (d *delegation) clean() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.data.clean()
+}
+
+func (d *delegation) waiting() int {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.unsent
+}
+
+// batch is a request with changes.
+type batch struct {
+	d       *delegation
+	first   uint32
+	changes []change
+	durable bool            // they, and all before, are durable afterwards
+	round   int             // of the delegation
+	turn    <-chan struct{} // closed when the batch before is on its way; nil: there is none
+	pass    func()          // lets the next one begin
+}
+
+// batch takes the next changes. With durable they become that, with lastDurable only if there are no more. Called
+// with mu held.
+func (d *delegation) batch(durable, lastDurable bool) *batch {
+	first, n, size := d.next, 0, 0
+	for _, ch := range d.queue[d.sent:] {
+		if n == 0 {
+			first = ch.no
+		}
+		more := ch.size() + len(ch.r.Data)
+		if n == proto.MaxChanges || n > 0 && size+more > batchSize {
+			break
+		}
+		n++
+		size += more
+	}
+	b := &batch{d: d, first: first, changes: slices.Clone(d.queue[d.sent : d.sent+n]), round: d.round, turn: d.turn}
+	d.sent += n
+	d.unsent -= size
+	if b.durable = durable || lastDurable && d.sent == len(d.queue); b.durable {
+		d.sure = first + uint32(n)
+	}
+	next := make(chan struct{})
+	b.pass, d.turn = sync.OnceFunc(func() { close(next) }), next
+	return b
+}
+
+// start sends the batch without waiting for the reply. alone means that no other change is on its way.
+func (b *batch) start(alone bool) {
+	if !alone || !b.post() {
+		b.d.c.wg.Go(b.send)
+	}
+}
+
+// post sends the batch if there is a connection, which must have nothing else to do: it must take the request at once. The
+// goroutine that reads from the connection handles the reply, so that nobody else has to wake up for it.
+func (b *batch) post() bool {
+	d := b.d
+	cn := d.c.connected()
+	if cn == nil {
+		return false
+	}
+	o, sent := d.call(proto.ProcChange, b.encode), time.Since(d.begun)
+	if !cn.expect(o.xid, func(rep []byte) {
+		if rep != nil {
+			if r, err := d.result(rep, sent); err == nil {
+				b.finish(r)
+				return
+			}
+		}
+		d.c.wg.Go(b.send)
+	}) {
+		return false
+	}
+	if cn.send(o.packet()) != nil {
+		cn.close()
+	}
+	b.pass()
+	return true
+}
+
+func (b *batch) encode(o *ops) {
+	o.sent = b.pass
+	o.e.U32(b.first)
+	o.e.Bool(b.durable)
+	o.e.U32(uint32(len(b.changes)))
+	for _, ch := range b.changes {
+		ch.r.EncodeHead(&o.e)
+		o.insert(ch.r.Data)
+	}
+}
+
+// current reports whether the server has not restarted since the batch was taken.
+func (b *batch) current() bool {
+	b.d.mu.Lock()
+	defer b.d.mu.Unlock()
+	return b.d.round == b.round
+}
+
+// send sends the batch until there is a reply. The server would have to wait for changes that are overtaken by later ones.
+func (b *batch) send() {
+	defer b.pass()
+	if b.turn != nil {
+		<-b.turn
+	}
+	d := b.d
+	r, err := d.requestWhile(b.current, Caller{}, proto.ProcChange, b.encode)
+	if err == nil {
+		b.finish(r)
+	} else if err != errLost && err != errObsolete && !errors.Is(err, ErrClosed) {
+		d.c.cfg.Log.Error("changes of a volume cannot be sent", "err", err)
+		d.lose()
+	}
+}
+
+// finish handles the results.
+func (b *batch) finish(r *xdr.Decoder) {
+	d := b.d
+	free, maxBytes := r.U64(), r.U64()
+	d.tree.SetMaxBytes(maxBytes)
+	for n := r.Count(math.MaxInt32, 8); n > 0; n-- {
+		d.c.spoil(r.U64())
+	}
+	if free < proto.LowDelegatedSpace || d.tree.Inodes() > proto.MaxDelegatedInodes {
+		d.leave()
+	}
+	b.answered()
+}
+
+// answered records the reply. Durable changes are forgotten when they have their own reply, and all before them: only
+// that says whether they were refused, and a later one may be faster.
+func (b *batch) answered() {
+	d, end := b.d, b.first+uint32(len(b.changes))
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.unsure || d.round != b.round {
+		return
+	}
+	if end != b.first {
+		d.ahead[b.first] = end
+	}
+	for next, ok := d.ahead[d.done]; ok; next, ok = d.ahead[d.done] {
+		delete(d.ahead, d.done)
+		d.done = next
+	}
+	if b.durable && int32(end-d.saved) > 0 {
+		d.saved = end
+	}
+	if int32(d.done-d.saved) < 0 {
+		d.forget(d.done)
+	} else {
+		d.forget(d.saved)
+	}
+	close(d.moved)
+	d.moved = make(chan struct{})
+}
+
+// forget removes sent changes before a number, which are durable. Called with mu held.
+func (d *delegation) forget(before uint32) {
+	n := 0
+	for n < d.sent && int32(d.queue[n].no-before) < 0 {
+		d.bytes -= d.queue[n].size()
+		d.data.release(d.queue[n].end)
+		d.queue[n] = change{}
+		n++
+	}
+	if d.queue, d.sent = d.queue[n:], d.sent-n; len(d.queue) == 0 {
+		d.queue = nil
+	}
+}
+
+// deliver returns when the server has executed all writes to a file until now.
+func (d *delegation) deliver(by Caller, f *File) error {
+	d.mu.Lock()
+	for last := f.last; f.written && int32(last-d.done) >= 0; {
+		for d.sent < len(d.queue) {
+			d.c.wg.Go(d.batch(false, false).send)
+		}
+		if err := d.waitMoved(by); err != nil {
+			return err
+		}
+	}
+	f.written = f.written && int32(f.last-d.done) >= 0
+	d.mu.Unlock()
+	return nil
+}
+
+// flush returns when all changes until now are durable.
+func (d *delegation) flush(by Caller) error {
+	d.mu.Lock()
+	last := d.next - 1
+	for len(d.queue) > 0 && int32(d.queue[0].no-last) <= 0 {
+		if int32(last-d.sure) >= 0 {
+			d.start() // the reply may be here already
+		} else if err := d.waitMoved(by); err != nil {
+			return err
+		}
+	}
+	d.mu.Unlock()
+	return nil
+}
+
+// start sends the next changes. The last ones become durable. Called with mu held, which it releases meanwhile.
+func (d *delegation) start() {
+	alone := d.sent == 0 || int32(d.queue[d.sent-1].no-d.done) < 0
+	b := d.batch(false, true)
+	d.mu.Unlock()
+	b.start(alone)
+	d.mu.Lock()
+}
+
+// waitMoved waits until the server has executed changes. It is called with mu held, and releases it after an
+// error.
+func (d *delegation) waitMoved(by Caller) error {
+	moved := d.moved
+	d.mu.Unlock()
+	for {
+		select {
+		case <-moved:
+			d.mu.Lock()
+			return nil
+		case <-d.lost:
+			return errLost
+		case <-d.c.ctx.Done():
+			return ErrClosed
+		case <-by.C:
+			if err := by.poll(); err != nil {
+				return err
+			}
+			select {
+			case <-moved:
+			case <-d.lost:
+			case <-time.After(fatalPoll):
+			}
+		}
+	}
+}
+
+// admit waits until there is room for another change. It returns errLost if the volume is being given back.
+func (d *delegation) admit(by Caller) error {
+	select {
+	case <-d.quit:
+		return errLost
+	default:
+	}
+	d.mu.Lock()
+	for d.bytes > maxQueued || d.data.full() {
+		if err := d.waitMoved(by); err != nil {
+			return err
+		}
+	}
+	d.mu.Unlock()
+	return nil
+}
