@@ -288,10 +288,15 @@ func (s *slowly) Read(p []byte) (int, error) {
 // messages, which no proxy looks at).
 func (c visitorsClient) call(ctx context.Context, d time.Duration) error {
 	body, messages := io.Pipe()
-	defer messages.Close()
+	defer func() { messages.Close() }()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.base+"/busy.Echo/Talk", body)
 	if err != nil {
 		return err
+	}
+	// gRPC clients repeat a call that crossed a GOAWAY, and so was not taken (gRFC A6, transparent retries).
+	req.GetBody = func() (again io.ReadCloser, _ error) {
+		again, messages = io.Pipe()
+		return again, nil
 	}
 	req.Header.Set("Content-Type", "application/grpc")
 	req.Header.Set("TE", "trailers")
