@@ -17,7 +17,7 @@ const filterTable = "appliance-vip"
 
 // filter sends unknown segments to the nodes that it lists: those of TCP connections that
 // this node does not have, at ports where it listens. They are marked, so that nobody
-// forwards them again.
+// forwards them again. These nodes also get the messages of routers that a packet was too big.
 type filter []netip.Addr
 
 // apply replaces the filter in force. Under load the kernel may take a second for that.
@@ -47,9 +47,16 @@ func (f filter) apply(link netlink.Link, addrs []netip.Prefix) error {
 		}
 		for _, p := range addrs {
 			ip := p.Addr()
-			rule(unknown(ip), marked(ip, toOne), []expr.Any{&expr.Verdict{Kind: expr.VerdictAccept}})
-			rule(unknown(ip), marked(ip, toSeveral), []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}})
-			rule(unknown(ip), mark(ip, to), f.send(link))
+			accept, drop := []expr.Any{&expr.Verdict{Kind: expr.VerdictAccept}}, []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}}
+			// Only a packet with a socket gets past this, whatever it loads. A node that stops has closed its listeners.
+			hasSocket := []expr.Any{&expr.Socket{Key: expr.SocketKeyTransparent, Register: 1}}
+			rule(unknown(ip), marked(ip, toOne), accept)
+			rule(unknown(ip), marked(ip, toSeveral), drop)
+			rule(addressed(ip, unix.IPPROTO_TCP), marked(ip, toSeveral), hasSocket, accept)
+			rule(addressed(ip, unix.IPPROTO_TCP), marked(ip, toSeveral), drop)
+			rule(unknown(ip), mark(ip, to), f.send(link), drop)
+			rule(tooBig(ip), marked(ip, toSeveral), accept)
+			rule(tooBig(ip), mark(ip, toSeveral), f.send(link))
 		}
 	}
 	if err := c.Flush(); err != nil {
@@ -65,7 +72,7 @@ func (f filter) send(link netlink.Link) (out []expr.Any) {
 			&expr.Immediate{Register: 2, Data: binaryutil.NativeEndian.PutUint32(uint32(link.Attrs().Index))},
 			&expr.Dup{RegAddr: 1, RegDev: 2, IsRegDevSet: true})
 	}
-	return append(out, &expr.Verdict{Kind: expr.VerdictDrop})
+	return out
 }
 
 // The marks are DSCPs for local use (RFC 2474 section 6, pool 2). They say whether another node
@@ -108,23 +115,40 @@ func mark(ip netip.Addr, to uint16) []expr.Any {
 	}
 }
 
-// unknown matches segments to ip of connections that this node does not have. The kernel
-// finds the socket that listens for them, which is bound to all addresses.
-func unknown(ip netip.Addr) []expr.Any {
+// addressed matches packets of a protocol to ip.
+func addressed(ip netip.Addr, protocol byte) []expr.Any {
 	offset := uint32(16) // of the destination in the header
 	if ip.Is6() {
 		offset = 24
 	}
-	const syn = 0x02
 	return []expr.Any{
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: uint32(ip.BitLen() / 8)},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: ip.AsSlice()},
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{unix.IPPROTO_TCP}},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{protocol}},
+	}
+}
+
+// unknown matches segments to ip of connections that this node does not have. The kernel
+// finds the socket that listens for them, which is bound to all addresses.
+func unknown(ip netip.Addr) []expr.Any {
+	const syn = 0x02
+	return append(addressed(ip, unix.IPPROTO_TCP),
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 13, Len: 1},
 		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{syn}, Xor: []byte{0}},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{0}},
 		&expr.Socket{Key: expr.SocketKeyWildcard, Register: 1},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{1}},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{1}})
+}
+
+// tooBig matches "fragmentation needed" (RFC 1191) or "packet too big" (RFC 8201) to ip. Without it, the node that
+// sent the packet would repeat it at the same size.
+func tooBig(ip netip.Addr) []expr.Any {
+	protocol, typeAndCode := byte(unix.IPPROTO_ICMP), []byte{3, 4}
+	if ip.Is6() {
+		protocol, typeAndCode = unix.IPPROTO_ICMPV6, []byte{2, 0}
 	}
+	return append(addressed(ip, protocol),
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 0, Len: 2},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: typeAndCode})
 }

@@ -38,7 +38,7 @@ func TestMain(m *testing.M) {
 	case "visit":
 		runVisits()
 	case "echo":
-		echo()
+		echo(context.Background())
 	default:
 		os.Exit(m.Run())
 	}
@@ -68,7 +68,7 @@ func runNode() {
 		return !failed
 	}
 	if i.Previous == "" { // else another process has the port
-		go echo()
+		go echo(ctx)
 	}
 	if err := errors.Join(i.Run(ctx), i.Linger(context.Background())); err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -53,6 +53,7 @@ func (r *runner) run(ctx context.Context) error {
 	broken := make(chan error, 1)
 	r.tasks.Go(func() { broken <- r.receive() })
 	r.tasks.Go(func() { r.serving.filterRun(helpers) })
+	r.tasks.Go(func() { r.serving.forgetRun(helpers) })
 	health := time.NewTimer(sleep.Next(r.Interval))
 	defer health.Stop()
 	reports := time.NewTimer(sleep.Next(servingEvery))
@@ -71,6 +72,7 @@ func (r *runner) run(ctx context.Context) error {
 	case Backup:
 		r.serving.resume()
 	}
+	r.serving.forgetSoon() // the connections of the previous process
 	stop := ctx.Done()
 	for r.state.Phase != Stopped {
 		if err := wake.Set(r.state.Wake); err != nil {
@@ -186,6 +188,7 @@ func (r *runner) step(e Event) {
 func (r *runner) act(a Action) error {
 	switch a {
 	case AddAddress:
+		r.serving.reached.Store(true) // before the first connection, see forget
 		if err := r.addAddresses(); err != nil {
 			return err
 		}

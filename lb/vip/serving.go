@@ -2,7 +2,6 @@ package vip
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"net"
 	"net/netip"
@@ -51,8 +50,10 @@ type serving struct {
 	hidden  time.Time                // when this node has hidden the addresses; zero: it has not
 	quiet   map[string]string        // the settings that quieten has changed, with their old values
 	holds   bool
-	filter  filter      // the last one that was wanted
-	filters chan filter // for filterRun; the last one counts
+	filter  filter        // the last one that was wanted
+	filters chan filter   // for filterRun; the last one counts
+	forgets chan struct{} // for forgetRun
+	reached atomic.Bool   // segments of visitors arrive here: it holds or hides the addresses
 	warned  atomic.Bool
 	// inherited is until when the packet filter of a previous process may be in force, which
 	// this one does not know; zero: it is not.
@@ -61,7 +62,7 @@ type serving struct {
 }
 
 func newServing(i *Instance, link netlink.Link, source netip.Addr) *serving {
-	return &serving{Instance: i, link: link, source: source, peers: map[netip.Addr]time.Time{}, filters: make(chan filter, 1)}
+	return &serving{Instance: i, link: link, source: source, peers: map[netip.Addr]time.Time{}, filters: make(chan filter, 1), forgets: make(chan struct{}, 1)}
 }
 
 // report tells the other nodes that this one serves connections.
@@ -83,6 +84,7 @@ func (s *serving) heard(from netip.Addr, now time.Time) {
 // takes over from a living holder.
 func (s *serving) update(now time.Time) {
 	s.lingers.Store(!s.hidden.IsZero())
+	s.reached.Store(s.holds || !s.hidden.IsZero())
 	maps.DeleteFunc(s.peers, func(_ netip.Addr, until time.Time) bool { return now.After(until) })
 	want := filter(slices.SortedFunc(maps.Keys(s.peers), netip.Addr.Compare))
 	if slices.Equal(want, s.filter) && (s.inherited.IsZero() || now.Before(s.inherited)) {
@@ -171,6 +173,7 @@ func (s *serving) unhide() {
 	}
 	s.quiet, s.hidden = nil, time.Time{}
 	s.update(time.Now())
+	s.forgetSoon()
 }
 
 // quieten has the kernel answer ARP requests at the link for addresses of the link only, and
@@ -225,37 +228,11 @@ func (s *serving) continues(now time.Time) bool {
 	s.warn(err)
 	if open || now.Sub(s.hidden) < lateVisitors {
 		s.warn(s.hide())
+		s.forgetSoon()
 		return true
 	}
 	s.unhide()
 	return false
-}
-
-// connections reports whether there are TCP connections to the addresses, of any process.
-func (s *serving) connections() (bool, error) {
-	for _, family := range []uint8{netlink.FAMILY_V4, netlink.FAMILY_V6} { // servers for both have sockets of IPv6
-		socks, err := netlink.SocketDiagTCP(family)
-		if err != nil {
-			return false, fmt.Errorf("list connections: %w", err)
-		}
-		if slices.ContainsFunc(socks, s.serves) {
-			return true, nil
-		}
-	}
-	return false, nil
-}
-
-func (s *serving) serves(c *netlink.Socket) bool {
-	switch c.State {
-	case netlink.TCP_LISTEN, netlink.TCP_TIME_WAIT, netlink.TCP_CLOSE:
-		return false
-	case netlink.TCP_FIN_WAIT2:
-		if c.INode == 0 { // no process has it, and everything was received
-			return false
-		}
-	}
-	local, _ := netip.AddrFromSlice(c.ID.Source)
-	return s.shares([]netip.Addr{local.Unmap()})
 }
 
 // Linger lets connections continue that this node accepted as holder, after Run has
@@ -278,11 +255,16 @@ func (i *Instance) Linger(ctx context.Context) error {
 	}
 	defer sock.close()
 	sock.peers = i.Peers
-	var filters sync.WaitGroup
-	defer filters.Wait()
+	// No more reports are read, so the packet filter stays as it is. But there must be one: without, the
+	// kernel resets the connections of other nodes whose segments the holder sends to all.
+	if holder := i.Status().Holder; !s.replaced && len(s.filter) == 0 && holder.IsValid() {
+		s.warn(filter{holder}.apply(s.link, s.Addresses))
+	}
+	var forgets sync.WaitGroup
+	defer forgets.Wait()
 	lasting, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	filters.Go(func() { s.filterRun(lasting) })
+	forgets.Go(func() { s.forgetRun(lasting) })
 	for ctx.Err() == nil && s.continues(time.Now()) {
 		s.report(sock)
 		sleep.For(ctx, servingEvery)

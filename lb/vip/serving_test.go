@@ -21,20 +21,31 @@ import (
 	"appliance/raft/needs"
 )
 
-// echo returns what visitors send.
-func echo() {
+// bye makes echo close the connection first, so that its kernel remembers it.
+const bye = "bye\n"
+
+// echo returns what visitors send. It takes no new ones soon after the end of ctx, as a proxy that stops.
+func echo(ctx context.Context) {
 	l, err := net.Listen("tcp", ":80")
 	if err != nil {
 		panic(err)
 	}
+	context.AfterFunc(ctx, func() { time.Sleep(lateVisitors); l.Close() })
 	for {
 		c, err := l.Accept()
-		if err != nil {
+		if ctx.Err() != nil && err != nil {
+			return
+		} else if err != nil {
 			panic(err)
 		}
 		go func() {
 			defer c.Close()
-			io.Copy(c, c)
+			in := bufio.NewReader(c)
+			if first, _ := in.Peek(1); string(first) == bye[:1] {
+				in.ReadString('\n')
+				return
+			}
+			io.Copy(c, in)
 		}()
 	}
 }
