@@ -360,3 +360,34 @@ func TestCopyIsCompleteWhenItIsRecorded(t *testing.T) {
 	p.recording.Unlock()
 	c.complete(1)
 }
+
+// After an error the cluster's log may lack a copy that counts, and which could therefore not take over.
+func TestCopyIsRecordedAfterAnError(t *testing.T) {
+	c := newCluster(t)
+	v, p := c.serve("a")
+	defer v.Close()
+	defer p.Close()
+	var calls atomic.Int32
+	var lost atomic.Bool
+	record := p.Record
+	p.Record = func(ctx context.Context, inSync []string) error {
+		if calls.Add(1) == 1 {
+			return errors.New("no leader")
+		}
+		err := record(ctx, inSync)
+		if lost.Load() && len(inSync) == 0 {
+			c.heal("b")
+			return errors.New("the answer is lost")
+		}
+		return err
+	}
+	p.Want([]string{"b"})
+	c.complete(1) // after an error when it began to count
+	lost.Store(true)
+	c.lose("b")
+	lsn, err := v.AddClient("x")
+	if err = errors.Join(err, v.Wait(lsn)); err != nil {
+		t.Fatal(err)
+	}
+	c.complete(1) // after an error when it was dropped
+}

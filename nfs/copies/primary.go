@@ -68,6 +68,7 @@ type Primary struct {
 	lost     map[string]bool               // copies whose connection has ended
 	heard    map[string]time.Time          // when the last message was sent that a copy has answered
 	last     *batch                        // the newest one; all before are in the log's files
+	retrying bool                          // recordAgain runs
 
 	after time.Time // the previous primary may answer until then
 }
@@ -253,15 +254,18 @@ func (p *Primary) drop(done func(node string) bool) error {
 	p.mu.Lock()
 	late := p.without(done)
 	inSync := p.without(func(node string) bool { return slices.Contains(late, node) })
+	certain := len(p.recorded) == len(p.counted)
 	p.mu.Unlock()
-	if len(late) == 0 {
+	if len(late) == 0 && certain {
 		return nil
 	}
 	if err := p.record(p.ctx, inSync); err != nil {
 		sleep.For(p.ctx, retryAfter)
 		return err
 	}
-	p.Log.Warn("copies of a volume are lost or late", "nodes", late)
+	if len(late) > 0 {
+		p.Log.Warn("copies of a volume are lost or late", "nodes", late)
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, node := range late {
@@ -277,13 +281,28 @@ func (p *Primary) record(ctx context.Context, inSync []string) error {
 	p.mu.Lock()
 	p.recorded = slices.DeleteFunc(p.recorded, func(node string) bool { return !slices.Contains(inSync, node) })
 	p.mu.Unlock()
-	if err := p.Record(ctx, inSync); err != nil {
-		return err
-	}
+	err := p.Record(ctx, inSync)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.recorded = slices.Clone(inSync)
-	return nil
+	if err == nil {
+		p.recorded = slices.Clone(inSync)
+	} else if !p.retrying && p.ctx.Err() == nil {
+		p.retrying = true
+		p.runs.Go(p.recordAgain)
+	}
+	return err
+}
+
+// recordAgain runs after an error of Record, until the cluster's log has all copies that count: only those can
+// take this node's place. Writes go on meanwhile.
+func (p *Primary) recordAgain() {
+	for again := true; again && sleep.For(p.ctx, retryAfter) == nil; {
+		err := p.drop(func(node string) bool { return !p.lost[node] })
+		p.mu.Lock()
+		again = !errors.Is(err, ErrMoved) && len(p.recorded) < len(p.counted)
+		p.retrying = again
+		p.mu.Unlock()
+	}
 }
 
 // push is called with mu held.
