@@ -192,3 +192,16 @@ func TestSilentConnectionIsReplaced(t *testing.T) {
 		must(t, f.Write(r.within(10*time.Minute), 0, []byte("data")))
 	})
 }
+
+// A server may change its verifier without a restart (RFC 8881 section 18.32.3).
+func TestWritesAreRepeatedForAnotherVerifier(t *testing.T) {
+	shared(t, func(r *rig, _ *host, f *nfsclient.File) {
+		must(t, f.Write(never, 0, []byte("data")))
+		before := mustExport(r).vol.Position().LSN
+		mustExport(r).verf[0]++
+		must(t, f.Commit(never))
+		if mustExport(r).vol.Position().LSN == before {
+			t.Error("the write was not sent again")
+		}
+	})
+}
