@@ -297,6 +297,12 @@ func (s *Server) Err(name string) error {
 	return x.vol.Err()
 }
 
+// HasSpaceAgain is store.Volume.HasSpaceAgain for a volume that is served.
+func (s *Server) HasSpaceAgain(name string) bool {
+	x, err := s.export(name)
+	return err == nil && x.vol.HasSpaceAgain()
+}
+
 // Stats describes a volume.
 type Stats struct {
 	store.Usage

@@ -344,7 +344,7 @@ func (fs *files) syncFile(ino Ino, f *file) error {
 		defer h.Close()
 	}
 	if err := h.Sync(); err != nil {
-		return fmt.Errorf("sync a data file: %v", err) // %v hides ENOSPC, so that the volume stops: a later fsync may not write this data
+		return fmt.Errorf("sync a data file: %w", fatal{err}) // a later fsync may not write this data
 	}
 	return fs.updateSums(ino, f, h)
 }

@@ -49,7 +49,7 @@ func (fs *files) settle(ino Ino, f *file, all bool) error {
 	for ; done < len(f.later) && f.later[done].r.LSN <= durable; done++ {
 		w := f.later[done]
 		if err := fs.write(ino, f, w.old, w.r.Off, w.r.Data); err != nil {
-			return fmt.Errorf("write a data file: %v", err) // %v hides ENOSPC, so that the volume stops
+			return fmt.Errorf("write a data file: %w", fatal{err})
 		}
 		n += len(w.r.Data)
 	}

@@ -38,6 +38,18 @@ func (v *Volume) require(reserve, n uint64) error {
 	return err
 }
 
+// fatal hides the cause of an error from errors.Is, so that the volume stops even for ENOSPC.
+type fatal struct{ error }
+
+// HasSpaceAgain reports whether the volume has stopped because its disk was full, and could be opened again now.
+func (v *Volume) HasSpaceAgain() bool {
+	err := v.Err()
+	if f, ok := errors.AsType[fatal](err); ok {
+		err = f.error
+	}
+	return errors.Is(err, syscall.ENOSPC) && v.DiskFree() > 0
+}
+
 // requireAbove allots space for n bytes, which are stored twice: in the log and in the data file.
 func (s *space) requireAbove(reserve, n uint64) error {
 	want := 2*n + perRecord

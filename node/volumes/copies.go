@@ -322,6 +322,12 @@ func (v *Service) serve(ctx context.Context) error {
 
 // adopt does that once. It returns false if something has failed.
 func (v *Service) adopt(ctx context.Context, snap *state.Snapshot) (done bool) {
+	for _, id := range v.server.Serving() { // with copies, another master takes its place
+		if vol := identified(snap, id); vol != nil && len(vol.Members) < 2 && len(vol.InSync) < 2 && v.server.HasSpaceAgain(id) {
+			v.Log.Info("the disk has space again for a volume that had stopped", "volume", id)
+			_ = v.server.Yield(id, true) // returns why it had stopped; it is opened below, as after a restart
+		}
+	}
 	serving := v.server.Serving()
 	for _, id := range serving {
 		if vol := identified(snap, id); vol == nil || vol.Primary != v.Node.ID {

@@ -99,6 +99,13 @@ func breakDisk(t *testing.T, m master, hang bool) (remove func()) {
 			t.Fatal(err)
 		}
 	}
+	replaceLog(t, m, w)
+	return func() { r.Close() }
+}
+
+// replaceLog has a master write the logs of its volumes to w.
+func replaceLog(t *testing.T, m master, w *os.File) {
+	t.Helper()
 	files, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
 		t.Fatal(err)
@@ -121,7 +128,40 @@ func breakDisk(t *testing.T, m master, hang bool) (remove func()) {
 	if !found {
 		t.Fatal("there is no log")
 	}
-	return func() { r.Close() }
+}
+
+func TestOnlyCopyContinuesWhenThereIsSpaceAgain(t *testing.T) {
+	c, dir := commandtest.New(), t.TempDir()
+	vol := model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1"}}
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}}, &command.PutVolume{Volume: vol})
+	m := master{storage(t, c, "id-mm1", dir), dir}
+	if !m.adopt(t.Context(), c.Store.Snapshot()) || m.write(t, &vol, "before", []byte("kept")) != nil {
+		t.Fatal("it is not served")
+	}
+	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer full.Close()
+	replaceLog(t, m, full)
+	during := make(chan error, 1)
+	go func() { during <- m.write(t, &vol, "during", []byte("x")) }()
+	t.Cleanup(func() { <-during })
+	eventually(t, "it stops", func() bool { return m.server.Err(vol.Identity()) != nil })
+	if !m.adopt(t.Context(), c.Store.Snapshot()) || m.server.Err(vol.Identity()) != nil {
+		t.Fatal("it is still stopped:", m.server.Err(vol.Identity()))
+	}
+	if err := m.write(t, &vol, "after", []byte("x")); err != nil {
+		t.Error(err)
+	}
+	tree, end, err := m.tree(t.Context(), &vol)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer end()
+	if got, err := fs.ReadFile(tree, "before"); err != nil || string(got) != "kept" {
+		t.Errorf("the file has %q, %v", got, err)
+	}
 }
 
 func TestMasterWithABadDiskHandsItsVolumesOver(t *testing.T) {
