@@ -92,12 +92,13 @@ failed; the backup has the others.`,
 		Example: "  appliance backup create /mnt/backup --keep 30"}
 	request := a.backupFlags(cmd)
 	keep := cmd.Flags().Int("keep", 0, "delete the oldest backups of this cluster until so many are left; 0 keeps all")
+	existing := cmd.Flags().Bool("existing", false, "fail if there is no repository, as when its disk is not mounted")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		req, err := request(args)
 		if err != nil {
 			return err
 		}
-		req.Keep = *keep
+		req.Keep, req.Existing = *keep, *existing
 		return a.backupNow(cmd, req)
 	}
 	return cmd
@@ -109,7 +110,7 @@ func (a *app) backupNow(cmd *cobra.Command, req api.BackupRequest) error {
 		return err
 	}
 	if err := a.show(out, func(p *ui.Printer) {
-		p.Line("backup %s was stored and read again: %d MiB", out.ID, out.Bytes>>20)
+		p.Line("backup %s was stored and checked: %d MiB", out.ID, out.Bytes>>20)
 	}); err != nil || out.Flaws() == "" {
 		return err
 	}

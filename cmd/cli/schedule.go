@@ -31,7 +31,7 @@ After=appliance.service
 
 [Service]
 Type=oneshot
-ExecStart=%s backup create --keep %d --password-file %s --env-file %s %s
+ExecStart=%s backup create --existing --keep %d --password-file %s --env-file %s %s
 `
 	backupTimer = `[Unit]
 Description=backups of the appliance cluster
@@ -73,7 +73,7 @@ so; their output is in journalctl -u appliance-backup.`,
 			return model.Errorf(model.CodeInvalid, "the repository is missing, or one too many").Try("appliance backup schedule REPOSITORY; to end it: appliance backup schedule --off")
 		}
 		if _, err := exec.LookPath("systemctl"); err != nil {
-			return model.Errorf(model.CodeUnavailable, "this machine has no systemd").Because("%v", err).Try("have cron run: appliance backup create REPOSITORY --keep 30 --password-file FILE")
+			return model.Errorf(model.CodeUnavailable, "this machine has no systemd").Because("%v", err).Try("make a first backup, and have cron run: appliance backup create REPOSITORY --existing --keep 30 --password-file FILE")
 		}
 		if off {
 			return a.endSchedule(cmd)

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"regexp"
 	"slices"
@@ -44,8 +45,8 @@ type Config struct {
 
 // Keys has the keys that encrypt the secrets in the state. See trust.Secrets.
 type Keys interface {
-	// SealKeys returns the keys that the secrets of a state need, by id.
-	SealKeys(*state.Snapshot) map[string][]byte
+	// SealKeys returns the keys that the secrets of a state need, and why others cannot be read, by id.
+	SealKeys(*state.Snapshot) (keys map[string][]byte, failed map[string]error)
 	// AddSealKey stores a key of another cluster.
 	AddSealKey(id string, key []byte) error
 	// ResealAll encrypts secrets that have a key of another cluster with that of this one.
@@ -159,7 +160,7 @@ func describe(s restic.Snapshot) Backup {
 	return b
 }
 
-// Create makes a backup and reads a part of it again. It makes the repository if there is none.
+// Create makes a backup and reads a part of it again. It makes the repository if there is none, unless that must be Existing.
 // Changes that follow one another may be in different parts: the state is from the beginning, each
 // volume from the moment when it was copied.
 //
@@ -183,7 +184,7 @@ func (s *Service) Create(ctx context.Context, p Place, keep int, report func(str
 
 func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, keep int, report func(string)) (b Backup, err error) {
 	repo, err := restic.Open(ctx, storage, p.Password)
-	if errors.Is(err, restic.ErrMissing) {
+	if errors.Is(err, restic.ErrMissing) && !p.Existing {
 		repo, err = p.create(ctx, storage, report)
 	}
 	if err != nil {
@@ -191,11 +192,17 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 	}
 	err = repo.Locked(ctx, false, func(ctx context.Context) error {
 		made, err := s.write(ctx, repo, report)
-		if b = describe(made); err != nil {
+		if err != nil {
 			return err
 		}
-		report("reading it again")
-		b.Bytes, err = repo.Check(ctx, made, readAgain)
+		report("checking it")
+		size, err := repo.Check(ctx, made, readAgain)
+		if err != nil {
+			return err
+		}
+		made, err = repo.Commit(ctx, made)
+		b = describe(made)
+		b.Bytes = size
 		return err
 	})
 	if err != nil {
@@ -309,16 +316,21 @@ func (s *Service) write(ctx context.Context, repo *restic.Repository, report fun
 		}
 	}
 	made.Tags = w.tags
-	return repo.Commit(ctx, made, w.files)
+	return repo.Prepare(ctx, made, w.files)
 }
 
-// newest returns the files of this cluster's newest backup, none if there is no backup.
+// newest returns the files of this cluster's newest backup, none if there is no backup or that is damaged.
 func (s *Service) newest(ctx context.Context, repo *restic.Repository) (map[string]restic.File, error) {
 	all, err := s.own(ctx, repo)
 	if err != nil || len(all) == 0 {
 		return nil, err
 	}
-	return repo.Files(ctx, all[len(all)-1])
+	files, err := repo.Files(ctx, all[len(all)-1])
+	if slices.ContainsFunc([]error{restic.ErrDamaged, fs.ErrNotExist, io.EOF, io.ErrUnexpectedEOF}, func(e error) bool { return errors.Is(err, e) }) {
+		s.Log.Warn("the last backup is damaged", "err", err)
+		return nil, nil
+	}
+	return files, err
 }
 
 // errSource wraps the error of whoever writes a file, and not of the repository.
@@ -335,7 +347,7 @@ func (w *writer) put(ctx context.Context, name string, write func(io.Writer) err
 	f, err := w.repo.Write(ctx, in)
 	in.Close()
 	writing.Wait()
-	if err != nil && wrote != nil && !errors.Is(wrote, io.ErrClosedPipe) {
+	if wrote != nil && (err == nil || !errors.Is(wrote, io.ErrClosedPipe)) { // with io.EOF, Write has no error
 		return errSource{wrote}
 	}
 	w.files[name] = f
@@ -362,7 +374,11 @@ func (w *writer) lack(what string, err error) {
 
 func (w *writer) state(ctx context.Context, snap *state.Snapshot, now time.Time) error {
 	w.report("copying the state")
-	for id, key := range w.Keys.SealKeys(snap) {
+	keys, failed := w.Keys.SealKeys(snap)
+	for id, err := range failed {
+		w.lack(keyDir+id, err)
+	}
+	for id, key := range keys {
 		if err := w.put(ctx, keyDir+id, func(to io.Writer) error { _, err := to.Write(key); return err }); err != nil {
 			return err
 		}

@@ -43,6 +43,7 @@ type master struct {
 	*Service
 	secrets *trust.Secrets
 	volumes string // their directory
+	keys    string // likewise
 }
 
 func newMaster(t *testing.T, name string) *master {
@@ -71,6 +72,7 @@ func newMaster(t *testing.T, name string) *master {
 		Masters: func() []string { return nil }, Fresh: func() bool { return true }, Sync: sync, Gossip: func([][]byte) error { return nil }})
 	fail(err)
 	m.secrets, m.volumes = keeper.Secrets, cfg.Dir("volumes")
+	m.keys = string(cfg.PKI())
 	shared, err := volumes.Open(volumes.Config{Node: cfg, Store: m.Cluster.Store, Proposer: m.Cluster, Sync: sync, Log: log})
 	fail(err)
 	ctx, stop := context.WithCancel(context.Background())
@@ -229,7 +231,7 @@ func testRestoreIntoAnEmptyCluster(t *testing.T, at Place) {
 		if err != nil || string(value) != "hunter2" {
 			t.Errorf("the secret is %q, %v", value, err)
 		}
-		if own := lost.secrets.SealKeys(snap); len(own) > 0 {
+		if own, _ := lost.secrets.SealKeys(snap); len(own) > 0 {
 			t.Error("the secret still has the key of the lost cluster")
 		}
 		for _, d := range layers {
@@ -308,13 +310,14 @@ func TestRefusals(t *testing.T) {
 		at   Place
 		code model.Code
 	}{
-		"a relative path":          {Place{Repository: "backup", Password: "correct horse"}, model.CodeInvalid},
-		"a missing directory":      {Place{Repository: "/does/not/exist", Password: "correct horse"}, model.CodeNotFound},
-		"a short password":         {Place{Repository: t.TempDir(), Password: "short"}, model.CodeInvalid},
-		"a bucket, no credentials": {Place{Repository: "s3:host/bucket", Password: "correct horse"}, model.CodeInvalid},
-		"a host that is an option": {Place{Repository: "sftp:-oProxyCommand=x:/backup", Password: "correct horse"}, model.CodeInvalid},
-		"other files are there":    {Place{Repository: dir, Password: "correct horse"}, model.CodeConflict},
-		"a wrong password":         {Place{Repository: good.Repository, Password: "battery staple"}, model.CodeDenied},
+		"a relative path":            {Place{Repository: "backup", Password: "correct horse"}, model.CodeInvalid},
+		"a missing directory":        {Place{Repository: "/does/not/exist", Password: "correct horse"}, model.CodeNotFound},
+		"a disk that is not mounted": {Place{Repository: t.TempDir(), Password: "correct horse", Existing: true}, model.CodeNotFound},
+		"a short password":           {Place{Repository: t.TempDir(), Password: "short"}, model.CodeInvalid},
+		"a bucket, no credentials":   {Place{Repository: "s3:host/bucket", Password: "correct horse"}, model.CodeInvalid},
+		"a host that is an option":   {Place{Repository: "sftp:-oProxyCommand=x:/backup", Password: "correct horse"}, model.CodeInvalid},
+		"other files are there":      {Place{Repository: dir, Password: "correct horse"}, model.CodeConflict},
+		"a wrong password":           {Place{Repository: good.Repository, Password: "battery staple"}, model.CodeDenied},
 	} {
 		if _, err := m.Create(t.Context(), c.at, 0, quiet); model.CodeOf(err) != c.code {
 			t.Errorf("%s: %v", name, err)
@@ -583,4 +586,98 @@ func TestFailuresAreRecorded(t *testing.T) {
 	try(at, "")
 	m.Must(&command.PutVolume{Volume: model.Volume{Name: "away", Primary: "gone"}})
 	try(at, "it lacks volumes/away")
+}
+
+// cutOff loses the connection to the master of a volume.
+type cutOff struct {
+	Volumes
+	err error
+}
+
+func (c cutOff) Backup(_ context.Context, _ string, w io.Writer) error {
+	_, _ = io.WriteString(w, "the beginning")
+	return c.err
+}
+
+func TestVolumeThatEndsTooEarlyIsMissing(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	m := newMaster(t, "m")
+	m.volume(t, "shop", "text")
+	for _, cut := range []error{io.ErrUnexpectedEOF, io.EOF, io.ErrClosedPipe, syscall.ECONNRESET} {
+		m.Volumes = cutOff{err: cut}
+		if b, err := m.Create(t.Context(), at, 0, quiet); err == nil && !slices.Equal(b.Missing, []string{"volumes/shop"}) {
+			t.Errorf("after %v: %+v", cut, b)
+		}
+	}
+}
+
+func TestBackupWithoutTheKeyOfASecretIsIncomplete(t *testing.T) {
+	m := newMaster(t, "m")
+	m.secret(t, "pw", "hunter2")
+	id := state.Secrets.Get(m.Cluster.Store.Snapshot(), "pw").Key
+	if err := os.RemoveAll(m.keys); err != nil {
+		t.Fatal(err)
+	}
+	b, err := m.Create(t.Context(), Place{Repository: t.TempDir(), Password: "correct horse"}, 0, quiet)
+	if err != nil || !slices.Equal(b.Missing, []string{"keys/" + id}) {
+		t.Errorf("%+v %v", b, err)
+	}
+}
+
+// A backup that needs damaged data of an earlier one does not count, and the next stores that again.
+func TestDamageInTheRepositoryIsMended(t *testing.T) {
+	program := needs.Tool(t, "restic", "restic")
+	for name, damage := range map[string]func(path string, size int64) error{
+		"missing": func(path string, _ int64) error { return os.Remove(path) },
+		"changed": func(path string, size int64) error { return os.WriteFile(path, make([]byte, size), 0) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			at := Place{Repository: t.TempDir(), Password: "correct horse"}
+			m, next := newMaster(t, "m"), newMaster(t, "next")
+			noise := make([]byte, 4<<20)
+			rand.Read(noise)
+			m.volume(t, "shop", string(noise))
+			m.image(t, "web", "layer")
+			first := m.create(t, at, 0)
+			m.Must(&command.KVTxn{Ops: []command.KVOp{{Verb: "set", Key: "so that", Value: []byte("only the first has its state")}}})
+			packs, _ := filepath.Glob(filepath.Join(at.Repository, "data", "*", "*"))
+			for _, path := range packs {
+				if info, err := os.Stat(path); err != nil || info.Size() > 1<<20 && damage(path, info.Size()) != nil {
+					t.Fatal("cannot damage", path)
+				}
+			}
+			if _, err := m.Create(t.Context(), at, 1, quiet); model.CodeOf(err) != model.CodeInvalid {
+				t.Fatal(err)
+			}
+			if got := m.listed(t, at); !slices.Equal(got, []string{first}) {
+				t.Errorf("there are %v, want %s", got, first)
+			}
+			m.create(t, at, 0)
+			repo, err := at.open(t.Context())
+			if err != nil || repo.Prune(t.Context(), nil) != nil {
+				t.Error("nothing can be deleted while a backup needs the damaged pack:", err)
+			}
+			m.create(t, at, 1)
+			if _, err := next.Restore(t.Context(), at, "", quiet); err != nil || next.content(t, "shop") != string(noise) {
+				t.Error("it is not restored:", err)
+			}
+			check := exec.Command(program, "--no-cache", "-r", at.Repository, "check", "--read-data")
+			check.Env = append(os.Environ(), "RESTIC_PASSWORD="+at.Password)
+			if out, err := check.CombinedOutput(); err != nil {
+				t.Errorf("restic: %v\n%s", err, out)
+			}
+			if marks, _ := os.ReadDir(filepath.Join(at.Repository, "damaged")); len(marks) > 0 {
+				t.Error("left:", marks)
+			}
+		})
+	}
+}
+
+func TestBackupAfterOneThatIsGoneAsAWhole(t *testing.T) {
+	at, m := Place{Repository: t.TempDir(), Password: "correct horse"}, newMaster(t, "m")
+	m.create(t, at, 0)
+	if err := os.RemoveAll(filepath.Join(at.Repository, "data")); err != nil {
+		t.Fatal(err)
+	}
+	m.create(t, at, 1)
 }

@@ -10,6 +10,7 @@ import (
 	"appliance/node/backup/restic"
 	"appliance/raft/command"
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 	"appliance/raft/state"
 )
 
@@ -81,16 +82,21 @@ func (w *writer) hook(ctx context.Context, when, app string, in *model.Task, arg
 	w.report(fmt.Sprintf("running the command %s the copy in %s", when, app))
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	if err := w.run(ctx, in, args); err != nil {
+	var said restic.FirstWords
+	code, err := w.Exec(ctx, in, args, &said)
+	for when == "after" && w.unreached(in, err) && sleep.For(ctx, time.Second) == nil {
+		code, err = w.Exec(ctx, in, args, &said)
+	}
+	if err == nil && code != 0 {
+		err = fmt.Errorf("its exit code is %d: %s", code, bytes.TrimSpace(said))
+	}
+	if err != nil {
 		w.lack(when+":"+app, err)
 	}
 }
 
-func (w *writer) run(ctx context.Context, in *model.Task, args []string) error {
-	var said restic.FirstWords
-	code, err := w.Exec(ctx, in, args, &said)
-	if err == nil && code != 0 {
-		err = fmt.Errorf("its exit code is %d: %s", code, bytes.TrimSpace(said))
-	}
-	return err
+// unreached reports whether err, of Exec, may only mean that the node of an instance did not answer.
+func (w *writer) unreached(in *model.Task, err error) bool {
+	now := state.Tasks.Get(w.Store.Snapshot(), in.ID)
+	return model.CodeOf(err) == model.CodeUnavailable && now != nil && now.Status.State == model.TaskRunning
 }

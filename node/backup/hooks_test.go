@@ -38,11 +38,15 @@ func TestHooks(t *testing.T) {
 	m.Run("db.1", "/test/db", "agent")
 
 	var did []string
-	fail := map[string]error{}
+	fail, away := map[string]error{}, false
 	m.Volumes = copier{m.Volumes, &did}
 	m.Exec = func(ctx context.Context, task *model.Task, args []string, stderr io.Writer) (int, error) {
 		if _, limited := ctx.Deadline(); !limited || ctx.Err() != nil {
 			t.Errorf("%v runs without a time limit, or after it", args)
+		}
+		if away && args[0] == "thaw" {
+			away = false
+			return 0, model.Errorf(model.CodeUnavailable, "the node does not answer")
 		}
 		did = append(did, args[0]+" in "+task.App)
 		if err := fail[args[0]]; err != nil {
@@ -64,6 +68,8 @@ func TestHooks(t *testing.T) {
 		}
 	}
 	create("before:/test/web") // it has no running instance
+	away = true
+	create("before:/test/web")
 	fail["dump"], fail["thaw"] = errors.New("disk full"), errors.New("no")
 	create("before:/test/db", "after:/test/db", "before:/test/web")
 }

@@ -17,6 +17,8 @@ type Place struct {
 	Repository string         `json:"repository"` // a directory on the master that works with it, or an address: see IsAddress
 	Password   string         `json:"password"`   // encrypts the backups
 	S3         *restic.S3Keys `json:"s3,omitempty"`
+	// Existing forbids making a repository: an empty directory may be where a disk is not mounted.
+	Existing bool `json:"existing,omitempty"`
 }
 
 // IsAddress reports whether a repository is not a directory of the master, but on a server. It is written as for restic.
@@ -88,14 +90,14 @@ func (p Place) explain(err error) error {
 	case err == nil, errors.As(err, &known), errors.Is(err, context.Canceled):
 		return err
 	case errors.Is(err, restic.ErrMissing):
-		return model.Errorf(model.CodeNotFound, "there are no backups in %s", p.Repository).Try("make the first one: appliance backup create %s", p.Repository)
+		return model.Errorf(model.CodeNotFound, "there are no backups in %s", p.Repository).Try("mount what should be there, or make the first one: appliance backup create %s", p.Repository)
 	case errors.Is(err, restic.ErrPassword):
 		return model.Errorf(model.CodeDenied, "the password is not that of the backups in %s", p.Repository)
 	case errors.Is(err, restic.ErrLocked):
 		return model.Errorf(model.CodeConflict, "the backups in %s are in use", p.Repository).Because("another program removes old ones, or has crashed in the last 30 minutes").Try("try again later")
 	case errors.Is(err, restic.ErrDamaged):
 		return model.Errorf(model.CodeInvalid, "a backup in %s is damaged", p.Repository).Because("%v", err).
-			Try("restore another one: appliance backup list %s; make the next ones in another directory", p.Repository)
+			Try("restore another one: appliance backup list %s. A new backup stores again what is known to be damaged; if that fails, too, use another directory", p.Repository)
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return model.Errorf(model.CodeExhausted, "the disk of %s is full", p.Repository).Because("%v", err).Try("free some space there, and repeat the command: it continues. Earlier backups are complete")
 	case errors.Is(err, fs.ErrNotExist):

@@ -9,19 +9,21 @@ import (
 	"appliance/raft/state"
 )
 
-// SealKeys returns the keys with which the secrets of a state are encrypted, by id. It leaves out
-// lost ones: what they encrypt is lost already. Only masters can.
-func (s *Secrets) SealKeys(snap *state.Snapshot) map[string][]byte {
-	out := map[string][]byte{}
+// SealKeys returns the keys with which the secrets of a state are encrypted, and why others cannot be read,
+// by id. Only masters can.
+func (s *Secrets) SealKeys(snap *state.Snapshot) (keys map[string][]byte, failed map[string]error) {
+	keys, failed = map[string][]byte{}, map[string]error{}
 	for secret := range state.Secrets.All(snap) {
-		if out[secret.Key] != nil || secret.Key == "" {
+		if keys[secret.Key] != nil || failed[secret.Key] != nil || secret.Key == "" {
 			continue
 		}
 		if key, err := s.trust.sealKey(secret.Key); err == nil {
-			out[secret.Key] = key[:]
+			keys[secret.Key] = key[:]
+		} else {
+			failed[secret.Key] = err
 		}
 	}
-	return out
+	return keys, failed
 }
 
 // AddSealKey stores a key of another cluster, whose state this one is about to take.

@@ -121,7 +121,7 @@ type Unreachable struct {
 // write a dump into a volume, or stop writes until after.
 type BackupHooks struct {
 	Before  []string `json:"before,omitempty"`  // runs in one instance before the volumes are copied; if it fails, they are copied anyway, and the backup counts as incomplete
-	After   []string `json:"after,omitempty"`   // runs in the same instance afterwards, in any case
+	After   []string `json:"after,omitempty"`   // runs in the same instance afterwards, also after a failure
 	Timeout Duration `json:"timeout,omitempty"` // time limit for each; default 10m
 }
 

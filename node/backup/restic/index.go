@@ -55,6 +55,8 @@ type index struct {
 	counts []int         // of the pieces in each pack, also those that are read from another one
 	number map[ID]uint32 // of a pack in packs
 	pieces map[ID]place
+	// damaged are the packs in which Check has found damage. What they have is stored again.
+	damaged map[ID]bool
 }
 
 type place struct {
@@ -63,7 +65,15 @@ type place struct {
 	kind                  kind
 }
 
-func newIndex() *index { return &index{number: map[ID]uint32{}, pieces: map[ID]place{}} }
+func newIndex() *index {
+	return &index{number: map[ID]uint32{}, pieces: map[ID]place{}, damaged: map[ID]bool{}}
+}
+
+// has reports whether a piece need not be stored.
+func (x *index) has(id ID) bool {
+	at, ok := x.pieces[id]
+	return ok && (at == place{} || !x.damaged[x.packs[at.pack]])
+}
 
 // add adds a pack. It may be there already: an interrupted Prune leaves two index files that have it.
 func (x *index) add(p packIndex) {
@@ -73,6 +83,9 @@ func (x *index) add(p packIndex) {
 		x.packs, x.counts, x.number[p.ID] = append(x.packs, p.ID), append(x.counts, len(p.Pieces)), n
 	}
 	for _, b := range p.Pieces {
+		if x.damaged[p.ID] && x.has(b.ID) {
+			continue
+		}
 		x.pieces[b.ID] = place{pack: n, offset: b.Offset, length: b.Length, plain: b.Plain, kind: b.Kind}
 	}
 }
@@ -100,7 +113,16 @@ func (r *Repository) readIndex(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	marks, err := r.storage.List(ctx, damagedDir)
+	if err != nil {
+		return err
+	}
 	x := newIndex()
+	for _, f := range marks {
+		if id, ok := f.id(); ok {
+			x.damaged[id] = true
+		}
+	}
 	for _, f := range files {
 		if _, ok := f.id(); !ok {
 			continue

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 
 	"github.com/restic/chunker"
@@ -30,7 +31,7 @@ func packName(id ID) string { return dataDir + "/" + id.String()[:2] + "/" + id.
 // save adds a piece unless the repository has it. It is stored after the next flush.
 func (r *Repository) save(ctx context.Context, k kind, plain []byte) (ID, error) {
 	id := idOf(plain)
-	if _, known := r.index.pieces[id]; known {
+	if r.index.has(id) {
 		return id, nil
 	}
 	p := &r.filling[k]
@@ -106,7 +107,7 @@ func (r *Repository) Write(ctx context.Context, in io.Reader) (File, error) {
 	if err := r.readIndex(ctx); err != nil {
 		return f, err
 	}
-	cut, buf := chunker.New(in, r.config.Polynomial), []byte(nil)
+	cut, buf := chunker.New(source{in}, r.config.Polynomial), []byte(nil)
 	for {
 		c, err := cut.Next(buf)
 		if err == io.EOF {
@@ -121,6 +122,17 @@ func (r *Repository) Write(ctx context.Context, in io.Reader) (File, error) {
 		}
 		f.Pieces, f.Size, buf = append(f.Pieces, id), f.Size+int64(len(c.Data)), c.Data
 	}
+}
+
+// source hides io.ErrUnexpectedEOF from the chunker, which ignores it (findings/chunker-unexpected-eof.sh).
+type source struct{ io.Reader }
+
+func (s source) Read(p []byte) (int, error) {
+	n, err := s.Reader.Read(p)
+	if err == io.ErrUnexpectedEOF {
+		err = fmt.Errorf("read: %w", err)
+	}
+	return n, err
 }
 
 // Read returns the content of a file. Errors wrap ErrDamaged if that is not what was written.

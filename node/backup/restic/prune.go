@@ -82,7 +82,7 @@ func (r *Repository) repack(ctx context.Context, used map[ID]bool) (keep []packI
 				needed += b.Length
 			}
 		}
-		if needed > all/2 && len(p.Pieces) == r.index.counts[i] {
+		if needed > all/2 && len(p.Pieces) == r.index.counts[i] || needed > 0 && r.index.damaged[p.ID] { // that cannot be read
 			continue
 		}
 		drop[p.ID] = true
@@ -127,7 +127,11 @@ func (r *Repository) removePacks(ctx context.Context, keep []packIndex) error {
 	if err != nil {
 		return err
 	}
-	for _, f := range files {
+	marks, err := r.storage.List(ctx, damagedDir)
+	if err != nil {
+		return err
+	}
+	for _, f := range append(files, marks...) {
 		if id, ok := f.id(); ok && stay[id] {
 			continue
 		}

@@ -83,6 +83,8 @@ const (
 	indexDir    = "index"
 	snapshotDir = "snapshots"
 	lockDir     = "locks"
+	// damagedDir has a file with the name of each pack that is known to be damaged. restic does not look there.
+	damagedDir = "damaged"
 )
 
 // config is the content of the file config.

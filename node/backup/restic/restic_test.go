@@ -57,7 +57,11 @@ func backup(r *Repository, files map[string][]byte) (Snapshot, error) {
 		}
 		stored[path] = f
 	}
-	return r.Commit(context.Background(), Snapshot{Time: time.Now(), Paths: []string{"/x"}}, stored)
+	s, err := r.Prepare(context.Background(), Snapshot{Time: time.Now(), Paths: []string{"/x"}}, stored)
+	if err != nil {
+		return s, err
+	}
+	return r.Commit(context.Background(), s)
 }
 
 func mustBackup(t testing.TB, r *Repository, files map[string][]byte) Snapshot {

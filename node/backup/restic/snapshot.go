@@ -47,9 +47,9 @@ type directory struct {
 // maxDepth limits nested directories.
 const maxDepth = 1000
 
-// Commit adds a snapshot with files, which are named by paths without a leading slash. It returns
-// the complete Snapshot.
-func (r *Repository) Commit(ctx context.Context, s Snapshot, files map[string]File) (Snapshot, error) {
+// Prepare stores all that a snapshot with files needs, which are named by paths without a leading slash. It returns
+// the Snapshot for Check and Commit.
+func (r *Repository) Prepare(ctx context.Context, s Snapshot, files map[string]File) (Snapshot, error) {
 	if err := r.readIndex(ctx); err != nil {
 		return s, err
 	}
@@ -62,9 +62,11 @@ func (r *Repository) Commit(ctx context.Context, s Snapshot, files map[string]Fi
 	if err := errors.Join(r.flush(ctx, data), r.flush(ctx, tree)); err != nil {
 		return s, err
 	}
-	if err := r.flushIndex(ctx); err != nil {
-		return s, err
-	}
+	return s, r.flushIndex(ctx)
+}
+
+// Commit adds a snapshot of Prepare to the repository, and returns it with its ID.
+func (r *Repository) Commit(ctx context.Context, s Snapshot) (_ Snapshot, err error) {
 	s.ID, err = r.saveDocument(ctx, snapshotDir, s)
 	return s, err
 }
@@ -98,6 +100,9 @@ func (r *Repository) saveTree(ctx context.Context, at time.Time, files map[strin
 	raw, err := json.Marshal(d)
 	if err != nil {
 		return ID{}, err
+	}
+	if len(raw) > maxDocument {
+		return ID{}, errors.New("the volumes are too large for one backup: at most 5 TiB of data, or 2 TiB of holes in sparse files")
 	}
 	return r.save(ctx, tree, raw)
 }
