@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,6 +20,9 @@ import (
 func (c *converter) routes(s *types.ServiceConfig, spec *model.AppSpec) (portless []int) {
 	defer maps.DeleteFunc(spec.Labels, func(name, _ string) bool { return routing.ForRoutes(name) })
 	if c.replaced(s) {
+		if slices.ContainsFunc(slices.Concat([]string(s.Command), slices.Sorted(maps.Keys(s.Environment))), entryMiddlewares.MatchString) {
+			c.unsupported(s.Name, "traefik.entrypoints.middlewares", ": all routes would be without them. Name them in the labels of each router")
+		}
 		if routing.HasRouters(spec.Labels) {
 			c.warn(s.Name, "its own routers for Traefik have no effect: there is no dashboard, and visitors are sent to https where there is a certificate")
 		}
@@ -56,6 +60,9 @@ func (c *converter) routes(s *types.ServiceConfig, spec *model.AppSpec) (portles
 	}
 	return portless
 }
+
+// entryMiddlewares matches the option or variable by which Traefik applies middlewares to all routers of an entry point.
+var entryMiddlewares = regexp.MustCompile(`(?i)entrypoints[._].*[._]http[._]middlewares`)
 
 // guarded reports whether a route has a login or a list of addresses.
 func guarded(r model.Route) bool { return routing.Bypasses(&model.Route{}, &r) }

@@ -116,6 +116,17 @@ func TestTraefikLabelsThatCannotBeConverted(t *testing.T) {
 	}
 }
 
+func TestMiddlewaresOfEntryPointsAreRefused(t *testing.T) {
+	const field = "traefik.entrypoints.middlewares"
+	for _, setting := range []string{"command: [--entryPoints.web.http.middlewares=auth@docker]", "environment: {TRAEFIK_ENTRYPOINTS_WEB_HTTP_MIDDLEWARES: auth}"} {
+		file := "services: {traefik: {image: traefik, " + setting + "}, a: {image: a, labels: [\"traefik.http.routers.a.rule=Host(`a`)\"]}}"
+		if _, err := Convert(load(t, write(t, "compose.yaml", file), "compose.yaml"), here); err == nil || !strings.Contains(err.Error(), field) {
+			t.Errorf("%s: %v", setting, err)
+		}
+		convert(t, "x-appliance: {accept: ["+field+"]}\n"+file)
+	}
+}
+
 // The forms that people have in their files, with what they mean.
 func TestFormsOfTraefikLabels(t *testing.T) {
 	yes := true

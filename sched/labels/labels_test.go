@@ -102,6 +102,8 @@ func TestRoutesOfLabels(t *testing.T) {
 			`{"host":"app-test","maxInFlight":2,"maxInFlightTotal":9}`, ""},
 		{"segments", "traefik.frontend.auth.basic.users=me:x\ntraefik.a.frontend.rule=Host:a\ntraefik.b.frontend.rule=Host:b\ntraefik.b.portIndex=1",
 			`{"host":"a","basicAuth":["me:x"]},{"host":"b","port":1,"basicAuth":["me:x"]}`, ""},
+		{"a value of one's own beside a switch", "R.a.middlewares=m\nM.m.headers.framedeny=true\nM.m.headers.customframeoptionsvalue=SAMEORIGIN",
+			`{"host":"app-test","responseHeaders":{"X-Frame-Options":"SAMEORIGIN"}}`, ""},
 		{"only a port of version 1", "traefik.portIndex=1", `{"host":"app-test","port":1}`, ""},
 		{"own labels for all and for one", `R.web.rule=Host('a') || Host('b')
 			R.web.middlewares=m

@@ -215,7 +215,7 @@ func convertHeaders(o settings, r *model.Route) error {
 		} else if h, ok := securityHeaders[option]; ok {
 			if value := o.take(option); h[1] == "" {
 				setHeader(&r.ResponseHeaders, h[0], value)
-			} else if strings.EqualFold(value, "true") {
+			} else if strings.EqualFold(value, "true") && r.ResponseHeaders[h[0]] == "" { // a custom value counts more
 				setHeader(&r.ResponseHeaders, h[0], h[1])
 			}
 		}
