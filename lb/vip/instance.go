@@ -53,6 +53,9 @@ type Instance struct {
 	// Peers returns nodes that get each advert by unicast, too, for networks without
 	// multicast. May be nil. It has no effect for addresses of IPv6.
 	Peers func() []netip.Addr
+	// Late is how long packets of new visitors may still arrive at a node that has lost the
+	// addresses. It accepts them. Default 2 s.
+	Late time.Duration
 	// Previous is the phase of another process of this machine, Active or Backup. The next
 	// Run continues in its place, so that no connection to the addresses is cut.
 	Previous Phase
@@ -156,7 +159,7 @@ func (i *Instance) Run(ctx context.Context) error {
 	sock.peers = i.Peers
 	i.served = newServing(i, link, src)
 	if previous != "" {
-		i.served.inherited = time.Now().Add(servingFor)
+		i.served.inherited = time.Now().Add(inheritFor)
 	}
 	r := &runner{
 		Instance: i, link: link, sock: sock,

@@ -1,6 +1,7 @@
 package vip
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"net"
@@ -28,10 +29,12 @@ const (
 	// the kernel refuses a rule with more than 128 expressions.
 	maxServing = 16
 	// hiddenLife is the lifetime of a hidden address, in the kernel. It is refreshed with
-	// each report. After the last one the kernel can still send what the process has
-	// written.
+	// each report.
 	hiddenLife = 10 * time.Second
-	// lateVisitors is how long a node that has lost the addresses accepts connections of
+	// inheritFor is how long a process leaves the packet filter of its predecessor alone: with the
+	// first report it would know only one of the nodes there.
+	inheritFor = 3 * servingEvery
+	// lateVisitors is the default of Instance.Late: how long a node that has lost the addresses accepts connections of
 	// visitors who do not know it yet.
 	lateVisitors = 2 * time.Second
 )
@@ -87,7 +90,7 @@ func (s *serving) update(now time.Time) {
 	s.reached.Store(s.holds || !s.hidden.IsZero())
 	maps.DeleteFunc(s.peers, func(_ netip.Addr, until time.Time) bool { return now.After(until) })
 	want := filter(slices.SortedFunc(maps.Keys(s.peers), netip.Addr.Compare))
-	if slices.Equal(want, s.filter) && (s.inherited.IsZero() || now.Before(s.inherited)) {
+	if now.Before(s.inherited) || s.inherited.IsZero() && slices.Equal(want, s.filter) {
 		return
 	}
 	s.filter, s.inherited = want, time.Time{}
@@ -226,7 +229,7 @@ func (s *serving) continues(now time.Time) bool {
 	}
 	open, err := s.connections()
 	s.warn(err)
-	if open || now.Sub(s.hidden) < lateVisitors {
+	if open || now.Sub(s.hidden) < cmp.Or(s.Late, lateVisitors) {
 		s.warn(s.hide())
 		s.forgetSoon()
 		return true
@@ -235,16 +238,26 @@ func (s *serving) continues(now time.Time) bool {
 	return false
 }
 
+// Abandon undoes what Run has changed on this machine, at once. It takes the place of Linger if nobody
+// holds the addresses any more.
+func (i *Instance) Abandon() {
+	if s := i.served; s != nil {
+		s.unhide()                              // first: without the filter it would reset the connections of other nodes
+		_ = filter{}.apply(s.link, s.Addresses) // without nftables there is none
+	}
+}
+
 // Linger lets connections continue that this node accepted as holder, after Run has
 // returned because another node has taken over. It returns when they have ended, or soon
-// after the end of ctx, with which the servers must end. Then it removes the packet filter.
+// after the end of ctx, with which the servers must end. Then it removes the packet filter and the
+// hidden addresses, unless another process continues.
 func (i *Instance) Linger(ctx context.Context) error {
 	s := i.served
 	if s == nil {
 		return nil
 	}
 	if !s.replaced {
-		defer func() { _ = filter{}.apply(s.link, s.Addresses) }() // without nftables there is none
+		defer i.Abandon()
 	}
 	if s.hidden.IsZero() {
 		return nil
@@ -269,12 +282,15 @@ func (i *Instance) Linger(ctx context.Context) error {
 		s.report(sock)
 		sleep.For(ctx, servingEvery)
 	}
-	// The kernel still has to send what the servers have written. If it takes long, the
-	// addresses stay for hiddenLife.
-	for end := time.Now().Add(servingEvery); time.Now().Before(end); time.Sleep(servingEvery / 50) {
-		if open, err := s.connections(); err != nil || !open {
+	// The kernel still has to send what the servers have written. Visitors reach it while the last report counts.
+	for began := time.Now(); time.Since(began) < servingFor-servingEvery; time.Sleep(servingEvery / 50) {
+		list, err := s.sockets()
+		if list = slices.DeleteFunc(list, ended); err != nil || len(list) == 0 {
 			s.unhide()
 			return err
+		}
+		if time.Since(began) > servingEvery && !slices.ContainsFunc(list, func(c *netlink.Socket) bool { return c.INode == 0 }) {
+			break // they are of other programs
 		}
 	}
 	return nil

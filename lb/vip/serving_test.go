@@ -225,6 +225,22 @@ func TestFilterOfThePreviousProcessIsReplaced(t *testing.T) {
 	wait(t, "the end of the packet filter", 40*time.Second, func() bool { return !b.filters() })
 }
 
+// With the first report it would send the segments of all previous holders to one, which resets the others.
+func TestFilterOfThePreviousProcessStaysUntilAllHaveReported(t *testing.T) {
+	s := newServing(&Instance{Addresses: []netip.Prefix{netip.MustParsePrefix(vip4)}}, nil, netip.Addr{})
+	now, a, b := time.Now(), netip.MustParseAddr("10.77.0.1"), netip.MustParseAddr("10.77.0.2")
+	s.inherited = now.Add(inheritFor)
+	s.heard(a, now)
+	if len(s.filters) > 0 {
+		t.Fatal("the packet filter is", <-s.filters)
+	}
+	s.heard(b, now.Add(servingEvery))
+	s.continues(now.Add(inheritFor))
+	if f := <-s.filters; !slices.Equal(f, filter{a, b}) {
+		t.Error("the packet filter is", f)
+	}
+}
+
 // A node that was stopped leaves no packet filter behind.
 func TestStoppedNodeHasNoFilter(t *testing.T) {
 	l := newLink(t, "a", "b")

@@ -35,10 +35,12 @@ func (i *Instance) sockets() (list []*netlink.Socket, err error) {
 // connections reports whether there are TCP connections to the addresses that have not ended.
 func (i *Instance) connections() (bool, error) {
 	list, err := i.sockets()
-	return slices.ContainsFunc(list, func(c *netlink.Socket) bool {
-		received := c.State == netlink.TCP_FIN_WAIT2 && c.INode == 0 // by the visitor, and no process has it
-		return c.State != netlink.TCP_TIME_WAIT && !received
-	}), err
+	return slices.ContainsFunc(list, func(c *netlink.Socket) bool { return !ended(c) }), err
+}
+
+// ended reports whether no process has the connection, and the visitor has received everything.
+func ended(c *netlink.Socket) bool {
+	return c.State == netlink.TCP_TIME_WAIT || c.State == netlink.TCP_FIN_WAIT2 && c.INode == 0
 }
 
 // forgetRun calls forget when asked to, until ctx ends.

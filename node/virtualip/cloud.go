@@ -103,7 +103,7 @@ func (c *Candidate) useHook(r *router, p priorities) error {
 	case p == standbys && !slices.ContainsFunc(c.candidates(), func(n *model.Node) bool { return n.ID == c.Node.ID }):
 		return fmt.Errorf("it is not among the %d agents that get adverts", maxStandbys)
 	default:
-		r.Peers = c.peers
+		r.Peers, r.Late = c.peers, hookTime // until then the provider may deliver to the previous holder
 	}
 	return nil
 }

@@ -267,3 +267,44 @@ func TestAgentOfAnOlderClusterRunsNoHook(t *testing.T) {
 		t.Errorf("the hook has written %q", got)
 	}
 }
+
+// hides reports whether the address is on the loopback interface, and whether the node has changed how ARP is answered.
+func (n *node) hides() (address, settings bool) {
+	lo, err := exec.Command("ip", "addr", "show", "dev", "lo").Output()
+	ignore, err2 := os.ReadFile("/proc/sys/net/ipv4/conf/eth0/arp_ignore")
+	if err != nil || err2 != nil {
+		n.t.Fatal(err, err2)
+	}
+	return strings.Contains(string(lo), vip4), string(ignore) != "0\n"
+}
+
+// The provider delivers to the previous holder until the hook of the next one has done its work.
+func TestPreviousHolderWaitsForTheHook(t *testing.T) {
+	n := newNode(t, model.RoleMaster, vip4, logged).start()
+	n.ran(1)
+	n.lose()
+	time.Sleep(4 * time.Second)
+	if address, _ := n.hides(); !address {
+		t.Error("it takes no more visitors")
+	}
+}
+
+func TestAddressThatIsRemovedLeavesNothingBehind(t *testing.T) {
+	n := newNode(t, model.RoleMaster, vip4, "").start()
+	n.until("it holds the address", func() bool { return n.Holds(0) })
+	port, err := net.Listen("tcp", vip4+":22") // of another program, whose connection stays
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer port.Close()
+	c, err := net.Dial("tcp", port.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	n.cluster.Must(&command.SetVIP{})
+	n.until("it has no address", func() bool { return n.own.Load() == nil })
+	if address, settings := n.hides(); address || settings {
+		t.Errorf("the address is left: %v; the settings: %v", address, settings)
+	}
+}

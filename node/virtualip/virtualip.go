@@ -289,7 +289,9 @@ func (c *Candidate) electFor(ctx context.Context, now *state.Snapshot) {
 			}
 			c.Continues = false
 		}
-		err = c.run(term, r)
+		if err = c.run(term, r); ctx.Err() == nil { // nobody holds this address any more, or the next Run removes it
+			r.Abandon()
+		}
 	} else if err == nil {
 		<-term.Done()
 	}
@@ -459,24 +461,29 @@ func (c *Candidate) replaceMasters(ctx context.Context) {
 	node := ctx
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	lingering, stopLingering := context.WithCancel(node)
+	defer stopLingering()
 	ended := make(chan error, 1)
 	go func() {
 		err := c.run(ctx, r)
-		last, cancel := context.WithTimeout(node, standbyLinger)
+		last, cancel := context.WithTimeout(lingering, standbyLinger)
 		defer cancel()
 		ended <- errors.Join(err, r.Linger(last))
 	}()
 	c.standby.Store(r)
 	defer c.standby.Store(nil)
 	c.Log.Info("no majority of the masters answers: this node takes part in the election for the VIP", "vip", r.addr)
-	for {
+	for answered := time.Now(); ; {
 		select {
 		case err := <-ended:
 			c.Log.Info("this node has left the election for the VIP", "vip", r.addr, "err", err)
 			return
 		case <-time.After(standbyEvery):
 			if c.Members.HasMajority() {
+				answered = time.Now()
 				cancel() // hands over
+			} else if ctx.Err() != nil && time.Since(answered) >= standbyAfter {
+				stopLingering() // it is needed as a candidate again
 			}
 		}
 	}
