@@ -1,12 +1,14 @@
 package lb
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
 	"hash/fnv"
 	"math"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -114,10 +116,13 @@ func (x *exchange) stick(name string, h http.Header) {
 			return
 		}
 	}
-	path := x.route.PathPrefix
-	if path == "" {
-		path = "/"
-	}
+	path := "/" // for all routes of the app, unless that would replace the cookie of another one
+	x.p.live.Load().table.each(x.r.Host, func(routes []Route) bool {
+		if slices.ContainsFunc(routes, func(r Route) bool { return r.Service != x.route.Service && r.Rules != nil && r.Rules.Sticky == name }) {
+			path = cmp.Or(x.route.PathPrefix, "/")
+		}
+		return false
+	})
 	c := http.Cookie{Name: name, Value: x.target.mark, Path: path, HttpOnly: true, Secure: x.from.https, SameSite: http.SameSiteLaxMode}
 	h.Add("Set-Cookie", c.String())
 }

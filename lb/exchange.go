@@ -227,9 +227,11 @@ func (x *exchange) failed(s *tries, t *target, f *failure) (again bool) {
 
 // refresh loads the service's targets from the current table, between attempts.
 func (x *exchange) refresh() {
-	if pl := x.p.live.Load().pools[x.route.Service]; pl != nil {
-		x.pool = pl
+	pl := x.p.live.Load().pools[x.route.Service]
+	if pl == nil { // the old targets take no more requests
+		pl = &pool{service: Service{Name: x.route.Service, Cause: "the service does not exist"}, tally: x.pool.tally, none: x.pool.none}
 	}
+	x.pool = pl
 }
 
 func (x *exchange) pause(d time.Duration) bool {

@@ -436,3 +436,23 @@ func TestReadingsAreLimited(t *testing.T) {
 		}
 	}
 }
+
+func TestRoutesOfAnAppShareItsCookie(t *testing.T) {
+	in, all, sticky := startIngress(t, Server{}), three(t), &model.Route{Sticky: "lb"}
+	routes := []Route{{Host: "app", PathPrefix: "/api", Service: "svc", Rules: sticky}, {Host: "app", PathPrefix: "/socket", Service: "svc", Rules: sticky}}
+	for want, routes := range map[string][]Route{"/": routes, "/api": append(routes[:2:2], Route{Host: "*", Service: "other", Rules: sticky})} {
+		tab, err := NewTable(routes, []Service{{Name: "svc", Backends: all}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		in.Swap(tab)
+		resp, err := in.http.Do(in.request(t, "GET", "/api/x", nil))
+		if err != nil {
+			t.Fatal(err)
+		}
+		resp.Body.Close()
+		if got := resp.Cookies(); len(got) != 1 || got[0].Path != want {
+			t.Errorf("with %d routes: %v, want the path %s", len(routes), got, want)
+		}
+	}
+}

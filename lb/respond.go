@@ -22,15 +22,22 @@ func (x *exchange) respond(resp *http.Response, u *upstream) (whole bool) {
 	} else {
 		rerr, werr = x.copy(resp, u)
 	}
-	switch {
-	case werr != nil || x.r.Context().Err() != nil:
-		x.out.canceled = true
-		return false
-	case rerr != nil:
+	if werr != nil || x.r.Context().Err() != nil {
+		x.out.canceled = true // but a client that has only closed its side still reads
+	} else if rerr != nil {
 		x.out.failed = true
+	}
+	if rerr != nil {
 		// The head has been sent: only an aborted connection shows the client that
-		// the body is incomplete.
+		// the body is incomplete. Without chunks and a length that takes a reset.
+		if c := slotIn(x.r.Context()); c != nil && !x.r.ProtoAtLeast(1, 1) && resp.ContentLength < 0 {
+			_ = c.SetLinger(0) // fails if it has ended
+			c.Close()
+		}
 		panic(http.ErrAbortHandler)
+	}
+	if x.out.canceled {
+		return false
 	}
 	h := x.w.Header()
 	for k, v := range resp.Trailer {

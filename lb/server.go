@@ -48,6 +48,7 @@ type Server struct {
 	Log            *slog.Logger // connection errors, at debug level; nil is slog.Default
 
 	headerTimeout time.Duration // for tests; 0 is headerTimeout
+	stall         time.Duration // for tests; 0 is stallLimit
 	crowded       int           // for tests; 0 is crowded
 }
 
@@ -59,8 +60,11 @@ func (s *Server) Run(ctx context.Context) error {
 	fail := make(chan error, 2)
 	var wg sync.WaitGroup
 	var e *engine
+	running, end := context.WithCancel(context.Background())
+	defer end()
+	base := context.WithValue(context.Background(), serverRuns{}, running)
 	if s.HTTP != nil {
-		srv, limited := s.server(), limit(s.HTTP, s.Proxy)
+		srv, limited := s.server(base), limit(s.HTTP, s.Proxy)
 		servers, ports = append(servers, srv), append(ports, limited)
 		l := net.Listener(limited)
 		if s.Direct != nil && s.Proxy != nil {
@@ -72,9 +76,8 @@ func (s *Server) Run(ctx context.Context) error {
 		wg.Go(func() { fail <- srv.Serve(streams{l}) })
 	}
 	if s.TLS != nil {
-		srv, limited := s.server(), limit(s.TLS, s.Proxy)
+		srv, limited := s.server(context.WithValue(base, overTLS{}, true)), limit(s.TLS, s.Proxy)
 		servers, ports = append(servers, srv), append(ports, limited)
-		srv.BaseContext = func(net.Listener) context.Context { return context.WithValue(context.Background(), overTLS{}, true) }
 		c := &tls.Config{GetCertificate: s.GetCertificate, MinVersion: tls.VersionTLS12, NextProtos: protocolsTLS}
 		wg.Go(func() { fail <- srv.Serve(streams{tls.NewListener(limited, c)}) })
 	}
@@ -117,10 +120,17 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	if moved := s.moved(); moved.IsValid() && slotIn(r.Context()).local() == moved {
 		w.Header().Set("Connection", "close") // in HTTP/2 it becomes GOAWAY
 	}
+	if r.ProtoMajor == 1 && r.ContentLength != 0 { // net/http waits for a body that the handler has not read
+		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(cmp.Or(s.stall, stallLimit))) // its end lifts this
+	}
+	if r.Method == http.MethodOptions && r.RequestURI == "*" { // about the server itself, RFC 9110 section 9.3.7
+		return
+	}
 	s.Handler.ServeHTTP(w, r)
 }
 
-func (s *Server) server() *http.Server {
+// server returns one whose requests have the values of base.
+func (s *Server) server(base context.Context) *http.Server {
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true) // TLS ends before, see stream
@@ -138,6 +148,9 @@ func (s *Server) server() *http.Server {
 		HTTP2:             &http.HTTP2Config{MaxReadFrameSize: maxFrame},
 		ConnContext:       withSlot,
 		ConnState:         forgetBegun,
+		BaseContext:       func(net.Listener) context.Context { return base },
+
+		DisableGeneralOptionsHandler: true, // it has no time limit
 	}
 }
 
@@ -150,6 +163,9 @@ var protocolsTLS = []string{"h2", "http/1.1", acmeProtocol}
 
 // overTLS is in the context of requests that came by TLS.
 type overTLS struct{}
+
+// serverRuns is the key of a context that ends with Server.Run, in that of requests.
+type serverRuns struct{}
 
 // limit bounds the number of connections of a listener and how long clients may
 // leave data unacknowledged. With p, trusted proxies may say for whom a connection

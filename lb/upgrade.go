@@ -1,6 +1,7 @@
 package lb
 
 import (
+	"context"
 	"crypto/tls"
 	"io"
 	"net"
@@ -31,6 +32,9 @@ func (x *exchange) switchProtocols(u *upstream, resp *http.Response) {
 		conn = s.Conn
 	}
 	defer conn.Close()
+	if running, ok := x.r.Context().Value(serverRuns{}).(context.Context); ok { // while the client can still be told
+		defer context.AfterFunc(running, func() { conn.Close(); u.Conn.Close() })()
+	}
 	x.dismiss() // a pause does not wait for the end of the connection
 	x.out.status, x.wrote = resp.StatusCode, true
 	_ = conn.SetDeadline(time.Time{}) // client and backend decide how long it lasts
