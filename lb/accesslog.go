@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 	"unicode"
@@ -81,7 +82,14 @@ func NewAccessLog(node string) *AccessLog {
 	return &AccessLog{node: node, wake: make(chan struct{}, 1), full: make(chan struct{}, 1), routes: map[routeKey]*[6]uint64{}}
 }
 
+// maxLogged limits each text of a visitor in a line, in bytes: a few long ones would displace all others.
+const maxLogged = 1 << 10
+
 func (l *AccessLog) add(a Access) {
+	if len(a.Method)+len(a.Host)+len(a.Path) > maxLogged {
+		cut := func(s string) string { return strings.Clone(s[:min(len(s), maxLogged)]) }
+		a.Method, a.Host, a.Path = cut(a.Method), cut(a.Host), cut(a.Path)
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch len(l.queue) {

@@ -277,7 +277,7 @@ func (x *exchange) attempt(t *target, fresh bool, timeout time.Duration) *failur
 // fault ejects a target, if the error is its own. A response timeout is not:
 // other requests may be fast.
 func (x *exchange) fault(t *target, err error) {
-	if errors.Is(err, errResponseTimeout) || isClientFault(err) || shortage.Is(err) {
+	if errors.Is(err, errResponseTimeout) || isClientFault(err) || errors.Is(err, errOnlyHTTP2) || shortage.Is(err) {
 		return
 	}
 	if t.fault(time.Now()) {
@@ -429,6 +429,8 @@ func (x *exchange) fail(err error) {
 		x.page(http.StatusServiceUnavailable, "Overloaded", "This node cannot open more connections.")
 	case errors.Is(err, errNoHTTP2): // anybody can ask any app so, which is no failure of its release
 		x.page(http.StatusUnsupportedMediaType, "No gRPC here", "The app does not speak HTTP/2, which gRPC needs.")
+	case errors.Is(err, errOnlyHTTP2): // likewise
+		x.page(http.StatusUnsupportedMediaType, "Only gRPC here", "The app speaks HTTP/2 only, which it gets for gRPC.")
 	case isTimeout(err):
 		x.out.failed = true
 		x.page(http.StatusGatewayTimeout, "The app did not answer in time",

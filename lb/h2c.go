@@ -3,13 +3,18 @@ package lb
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/url"
+	"sync"
 	"sync/atomic"
 	"time"
 )
+
+// streamBuffer limits what waits here for a gRPC client that does not read, in bytes.
+const streamBuffer = 256 << 10
 
 // newH2C makes the transport for backends that speak HTTP/2 without TLS.
 func newH2C() *http.Transport {
@@ -19,6 +24,7 @@ func newH2C() *http.Transport {
 		Protocols:          &p,
 		DisableCompression: true,
 		IdleConnTimeout:    time.Minute,
+		HTTP2:              &http.HTTP2Config{MaxReceiveBufferPerStream: streamBuffer},
 		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
 			c, err := dial(ctx, "tcp", addr, connectTimeout)
 			if err != nil {
@@ -32,6 +38,12 @@ func newH2C() *http.Transport {
 
 // errNoHTTP2 means that a backend answers a gRPC request in another protocol.
 var errNoHTTP2 = errors.New("the app does not speak HTTP/2")
+
+// errOnlyHTTP2 means that a backend answers another request than one of gRPC in HTTP/2.
+var errOnlyHTTP2 = errors.New("the app speaks HTTP/2 only")
+
+// isSettings reports whether b begins with the head of a SETTINGS frame, as all that a server of HTTP/2 sends.
+func isSettings(b []byte) bool { return len(b) > 3 && b[0] == 0 && b[3] == 4 }
 
 // speaksOther reports whether the target answers an HTTP/2 client in another protocol. A
 // server of HTTP/2 begins with a SETTINGS frame (RFC 9113, 3.4), which begins with a zero.
@@ -56,6 +68,8 @@ func (x *exchange) attemptH2(t *target) *failure {
 		return &failure{err: err}
 	}
 	path.Scheme, path.Host = "http", t.addr
+	delete(x.header, "Connection") // for an upgrade, which HTTP/2 does not have
+	delete(x.header, "Upgrade")
 	out := &http.Request{
 		Method: x.r.Method, URL: path, Host: x.r.Host, Header: x.header,
 		ContentLength: x.body.length, Body: http.NoBody, Trailer: x.r.Trailer,
@@ -78,6 +92,7 @@ func (x *exchange) attemptH2(t *target) *failure {
 	if x.body.stream {
 		if x.r.ProtoMajor == 1 {
 			_ = x.body.rc.EnableFullDuplex()
+			x.w.Header().Set("Connection", "close") // then net/http cannot read the next request after a body that was not read
 		}
 		out.Body = &trackedBody{ReadCloser: x.body.in, body: &x.body, interrupted: &interrupted}
 	}
@@ -88,7 +103,7 @@ func (x *exchange) attemptH2(t *target) *failure {
 		if unsent && x.r.Context().Err() == nil { // else the app may just not speak HTTP/2: anybody may call it so
 			x.fault(t, err)
 		}
-		if !unsent && !isTimeout(err) && t.speaksOther(x.r.Context()) {
+		if !unsent && !isTimeout(err) && !isClientFault(err) && t.speaksOther(x.r.Context()) {
 			err = errNoHTTP2
 		}
 		return &failure{err: err, sent: !unsent}
@@ -107,21 +122,38 @@ type trackedBody struct {
 	io.ReadCloser
 	body        *body
 	interrupted *atomic.Bool
+
+	mu           sync.Mutex
+	read, closed bool
 }
 
 func (t *trackedBody) Read(p []byte) (int, error) {
-	t.body.read.Store(true)
+	t.mu.Lock()
+	closed := t.closed
+	if !closed && !t.read {
+		t.read = true
+		t.body.read.Store(true)
+		_ = t.body.rc.SetReadDeadline(time.Time{}) // a stream may pause; HTTP/1 has one from Server.serve
+	}
+	t.mu.Unlock()
+	if closed {
+		return 0, errStopped
+	}
 	n, err := t.ReadCloser.Read(p)
 	if err == io.EOF {
 		t.body.ended.Store(true)
+	} else if err != nil && !t.interrupted.Load() {
+		err = fmt.Errorf("%w: %w", errClientBody, err)
 	}
 	return n, err
 }
 
 // Close interrupts Read. Transport waits for that after the app has broken off, while
-// the client may wait for the app.
+// the client may wait for the app. A body that was not read stays whole for another backend.
 func (t *trackedBody) Close() error {
-	if t.body.ended.Load() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.closed = true; !t.read || t.body.ended.Load() {
 		return nil
 	}
 	t.interrupted.Store(true)

@@ -23,6 +23,10 @@ func (c *client) answer() {
 	w.room(at + len(b.part))
 	end := at + copy(w.in[at:], b.part)
 	for {
+		if isSettings(w.in[at:end]) {
+			c.fail(errOnlyHTTP2)
+			return
+		}
 		size := headEnd(w.in[at:end], 0)
 		if size == 0 {
 			n, err := 0, error(errHead)

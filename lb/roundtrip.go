@@ -134,7 +134,14 @@ func (x *exchange) readHead(u *upstream, s *sender) (*http.Response, error) {
 	u.left = maxHead
 	defer func() { u.left = math.MaxInt64 }()
 	for range maxInterim {
-		resp, err := http.ReadResponse(u.br, x.r)
+		var resp *http.Response
+		begin, err := u.br.Peek(len("HTTP"))
+		if isSettings(begin) {
+			return nil, errOnlyHTTP2
+		}
+		if err == nil {
+			resp, err = http.ReadResponse(u.br, x.r)
+		}
 		if err != nil {
 			if errors.Is(err, os.ErrDeadlineExceeded) { // not ETIMEDOUT, which means a dead node
 				err = fmt.Errorf("%w: %w", errResponseTimeout, err)

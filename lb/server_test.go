@@ -345,6 +345,14 @@ func TestAccessLogHasNoControlCharacters(t *testing.T) {
 	}
 }
 
+func TestAccessLogCutsLongTexts(t *testing.T) {
+	l, long := NewAccessLog("mm1"), strings.Repeat("ä", maxHeaderBytes/2)
+	l.add(Access{Method: long, Host: long, Path: "/" + long})
+	if line := l.append(nil, &l.queue[0]); len(line) > 16<<10 || !json.Valid(line) {
+		t.Errorf("%d bytes: %.100s", len(line), line)
+	}
+}
+
 func TestAccessLogWritesLinesAndCountsDrops(t *testing.T) {
 	log := NewAccessLog("mm1")
 	for i := range accessQueue + 3 {

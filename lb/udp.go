@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/netip"
 	"os"
@@ -19,8 +20,8 @@ const (
 	// udpIdle ends a session without datagrams; it is Linux's conntrack timeout
 	// for two-way flows.
 	udpIdle = 2 * time.Minute
-	// maxUDPSessions limits the file descriptors of one port. Datagrams of further
-	// clients are dropped, as by a full queue.
+	// maxUDPSessions limits the file descriptors of one port. Further clients take the place
+	// of quiet ones: those of DNS have a new port for each question.
 	maxUDPSessions = 8192
 	maxDatagram    = 64 << 10
 )
@@ -33,6 +34,7 @@ type UDPServer struct {
 	Service string
 	Idle    time.Duration // 0 is udpIdle
 
+	limit    int // for tests; 0 is maxUDPSessions
 	mu       sync.Mutex
 	sessions map[udpClient]*udpSession
 }
@@ -94,7 +96,7 @@ func (s *UDPServer) Run(ctx context.Context) error {
 }
 
 // session returns the session of a client, a new one if necessary, or nil if
-// there is no backend or no room.
+// there is no backend.
 func (s *UDPServer) session(ctx context.Context, client udpClient, answers *sync.WaitGroup) *udpSession {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -104,8 +106,8 @@ func (s *UDPServer) session(ctx context.Context, client udpClient, answers *sync
 	}
 	if old != nil {
 		old.up.Close() // this ends its answer goroutine
-	} else if len(s.sessions) >= maxUDPSessions {
-		return nil
+	} else if len(s.sessions) >= cmp.Or(s.limit, maxUDPSessions) {
+		s.evict()
 	}
 	up, to, done, err := s.Proxy.dialService(ctx, "udp", s.Service, nil)
 	if err != nil {
@@ -125,6 +127,22 @@ func (s *UDPServer) session(ctx context.Context, client udpClient, answers *sync
 		}
 	})
 	return session
+}
+
+// evict ends the quietest of some sessions. Called with mu held.
+func (s *UDPServer) evict() {
+	var quietest udpClient
+	since, sample := int64(math.MaxInt64), 32
+	for client, session := range s.sessions { // from a random place
+		if seen := session.seen.Load(); seen < since {
+			quietest, since = client, seen
+		}
+		if sample--; sample == 0 {
+			break
+		}
+	}
+	s.sessions[quietest].up.Close()
+	delete(s.sessions, quietest)
 }
 
 func (s *UDPServer) endAll() {

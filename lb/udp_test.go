@@ -125,3 +125,33 @@ func TestUDPPortThatIsTakenForIPv6Only(t *testing.T) {
 	}
 	c.Close()
 }
+
+func TestNewUDPClientsTakeThePlaceOfQuietOnes(t *testing.T) {
+	in := startIngress(t, Server{})
+	in.route(t, Options{}, Backend{ID: "one", Addr: udpEcho(t, "1").LocalAddr().String()})
+	l, err := new(Sockets).ListenUDP("127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &UDPServer{Proxy: in.Proxy, Conn: l, Service: "svc", limit: 4}
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = s.Run(t.Context()) })
+	t.Cleanup(wg.Wait)
+	for i := range 20 {
+		c, err := net.Dial("udp", l.LocalAddr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		c.SetDeadline(time.Now().Add(10 * time.Second))
+		c.Write([]byte("question"))
+		if _, err := c.Read(make([]byte, 100)); err != nil {
+			t.Fatalf("client %d: %v", i, err)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.sessions) > s.limit {
+		t.Error(len(s.sessions), "sessions")
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -17,7 +18,8 @@ import (
 func (x *exchange) switchProtocols(u *upstream, resp *http.Response) {
 	x.out.headAfter = time.Since(x.start)
 	want, got := x.upgrade(), upgradeOf(resp.Header)
-	if !strings.EqualFold(want, got) {
+	offered := func(one string) bool { return got != "" && strings.EqualFold(strings.TrimSpace(one), got) }
+	if !offered(want) && !slices.ContainsFunc(strings.Split(want, ","), offered) {
 		x.out.failed = true
 		x.page(http.StatusBadGateway, "Protocol mismatch", "The app switched to another protocol than requested.")
 		return

@@ -10,7 +10,6 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
-	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 )
 
@@ -83,7 +82,7 @@ func (s *serving) forget(ctx context.Context) error {
 	if len(list) == 0 {
 		return nil
 	}
-	diag, err := nl.GetNetlinkSocketAt(netns.None(), netns.None(), unix.NETLINK_INET_DIAG)
+	diag, err := nl.Subscribe(unix.NETLINK_INET_DIAG) // to no group
 	if err != nil {
 		return fmt.Errorf("remove connections that have ended: %w", err)
 	}
