@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+	"sync"
 
 	"github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/contrib/seccomp"
@@ -58,7 +60,7 @@ func (r *Runtime) specOpts(spec runtime.ContainerSpec, img client.Image, netns s
 	if err != nil {
 		return nil, err
 	}
-	opts = append(opts, oci.WithMounts(mounts), withResources(spec.Resources))
+	opts = append(opts, oci.WithMounts(mounts), withParentsFirst, withResources(spec.Resources))
 	if spec.ReadOnlyRootFS {
 		opts = append(opts, r.withVolumes(spec, img))
 	}
@@ -104,10 +106,23 @@ func (r *Runtime) mounts(spec runtime.ContainerSpec) ([]specs.Mount, error) {
 		options := []string{"rbind", "rslave", "rw"}
 		if m.ReadOnly {
 			options[2] = "ro"
+			if hasMountSetattr() {
+				options = append(options, "rro") // also what is mounted below the source now
+			}
 		}
 		out = append(out, specs.Mount{Type: "bind", Source: m.Source, Destination: m.Destination, Options: options})
 	}
 	return out, nil
+}
+
+// hasMountSetattr reports whether the kernel has mount_setattr(2), as from Linux 5.12 on.
+var hasMountSetattr = sync.OnceValue(func() bool { return unix.MountSetattr(-1, "", 0, &unix.MountAttr{}) != unix.ENOSYS })
+
+// withParentsFirst orders mounts as Docker does, so that none hides another.
+func withParentsFirst(_ context.Context, _ oci.Client, _ *containers.Container, s *specs.Spec) error {
+	depth := func(m specs.Mount) int { return strings.Count(filepath.Clean(m.Destination), "/") }
+	slices.SortStableFunc(s.Mounts, func(a, b specs.Mount) int { return depth(a) - depth(b) })
+	return nil
 }
 
 func fileLimit() *specs.POSIXRlimit {

@@ -24,6 +24,7 @@ var ioTests = map[string]func(*testing.T, *suite){
 	"ExecNotRunning":   testExecNotRunning,
 	"ExecCancelled":    testExecCancelled,
 	"Mounts":           testMounts,
+	"NestedMounts":     testNestedMounts,
 	"MountMissing":     testMountMissing,
 	"HostnameAndHosts": testHostname,
 	"User":             testUser,
@@ -165,6 +166,37 @@ func testMounts(t *testing.T, s *suite) {
 	ro.Mounts = []runtime.Mount{{Source: dir, Destination: "/data", ReadOnly: true}}
 	if exit, _, errw := s.run(t, ro); exit.Code == 0 || !strings.Contains(errw, "read-only") {
 		t.Errorf("wrote to a read-only mount: %v %q", exit, errw)
+	}
+}
+
+// No mount hides another or makes it writable, in whatever order they are named.
+func testNestedMounts(t *testing.T, s *suite) {
+	s.needs(t, s.info.Features.Processes, "mounts")
+	outer, inner, kept := Dir(t), Dir(t), Dir(t)
+	err := errors.Join(os.Mkdir(filepath.Join(kept, "here"), 0o777), os.Mkdir(filepath.Join(kept, "disk"), 0o777),
+		syscall.Mount("tmpfs", filepath.Join(kept, "disk"), "tmpfs", 0, ""))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = syscall.Unmount(filepath.Join(kept, "disk"), syscall.MNT_DETACH) })
+	spec := s.spec(t, "run")
+	spec.ReadOnlyRootFS, spec.Tmpfs = true, []runtime.Tmpfs{{Path: "/data/tmp"}}
+	spec.Mounts = []runtime.Mount{{Source: inner, Destination: "/data/db"}, {Source: outer, Destination: "/data"}, {Source: kept, Destination: "/keep", ReadOnly: true}}
+	id := s.start(t, spec)
+	for _, file := range []string{"/data/db/x", "/data/tmp/x"} {
+		if code, _, errw := s.exec(t, id, "write", file, "x"); code != 0 {
+			t.Error(errw)
+		}
+	}
+	if hidden, _ := filepath.Glob(filepath.Join(outer, "*", "x")); len(hidden) > 0 {
+		t.Error("in the outer mount:", hidden)
+	}
+	s.exec(t, id, "write", "/keep/here/x", "x") // the image's VOLUME
+	if s.info.Name != "docker" { // which protects these from version 25 on
+		s.exec(t, id, "write", "/keep/disk/x", "x")
+	}
+	if written, _ := filepath.Glob(filepath.Join(kept, "*", "x")); len(written) > 0 {
+		t.Error("in a read-only mount:", written)
 	}
 }
 
