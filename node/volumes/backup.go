@@ -87,7 +87,7 @@ func (v *Service) Restore(ctx context.Context, name string, in io.Reader) (model
 		return vol, err
 	}
 	defer r.Cancel()
-	parts := tar.NewReader(&careful{Reader: in, dir: v.Node.Data})
+	parts := tar.NewReader(&careful{Reader: in, dir: diskOf(v.Node)})
 	for ctx.Err() == nil {
 		head, err := parts.Next()
 		if errors.Is(err, io.EOF) {

@@ -68,11 +68,19 @@ type Config struct {
 	Log      *slog.Logger
 }
 
+// diskOf returns a directory on the disk with a node's volumes, which may be one of their own.
+func diskOf(node config.Config) string {
+	if _, err := os.Stat(node.Dir("volumes")); err != nil {
+		return node.Data
+	}
+	return node.Dir("volumes")
+}
+
 // Open opens the volumes on this node's disk, and the socket for the node's own
 // mounts.
 func Open(c Config) (*Service, error) {
 	v := &Service{Config: c}
-	disk, err := doctor.ReadDisk(c.Node.Data)
+	disk, err := doctor.ReadDisk(diskOf(c.Node))
 	if err != nil {
 		return nil, err
 	}
