@@ -1,6 +1,7 @@
 package sched
 
 import (
+	"iter"
 	"math"
 	"time"
 
@@ -23,6 +24,9 @@ func Admit(s *state.Snapshot, spec *model.AppSpec) error {
 	if spec.Instances == 0 {
 		return nil
 	}
+	if err := admitLocal(s, spec); err != nil {
+		return err
+	}
 	pending := hypothetical(spec, env)
 	if e := Explain(pending, emptyAgents(s), time.Time{}); e != nil {
 		return model.Errorf(model.CodeUnplaceable, "no node can ever run all of %s", spec.ID).Because("%s", e.Cause).Try("%s", e.Fix)
@@ -42,7 +46,41 @@ func Permit(s *state.Snapshot, spec *model.AppSpec) (*model.Environment, error) 
 		return nil, model.Errorf(model.CodeNotFound, "there is no environment %q", name).
 			Because("the id %s begins with it", spec.ID).Try("choose an existing one, or create it: appliance env create %s", name)
 	}
+	for m, v := range existingVolumes(s, spec) {
+		if env.Confined && v.Env != "" && v.Env != env.Name {
+			return nil, model.Errorf(model.CodeDenied, "%s may not mount %s", spec.ID, m.Name).
+				Because("volume %s is of the environment %s, and %s is confined", v.Name, v.Env, env.Name).
+				Try("use another name; an operator can make a copy for all environments: appliance volumes clone %s NAME", v.Name)
+		}
+	}
 	return env, admitConfined(env, spec)
+}
+
+// existingVolumes returns the volumes of the cluster that any instance of a spec would mount.
+func existingVolumes(s *state.Snapshot, spec *model.AppSpec) iter.Seq2[model.VolumeMount, *model.Volume] {
+	return func(yield func(model.VolumeMount, *model.Volume) bool) {
+		for _, m := range spec.Volumes {
+			names := m.Names()
+			for v := range state.Volumes.All(s) {
+				if names.MatchString(v.Name) && !yield(m, v) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// admitLocal refuses a writer that expects copies and backups of a volume that has none, or the reverse.
+func admitLocal(s *state.Snapshot, spec *model.AppSpec) error {
+	for m, v := range existingVolumes(s, spec) {
+		if m.Local == v.Local || v.Local && m.ReadOnly {
+			continue
+		}
+		is := map[bool]string{true: "is on the disk of one node", false: "masters serve it"}[v.Local]
+		return model.Errorf(model.CodeConflict, "volume %s exists already, and %s", v.Name, is).Because("local: true counts when a volume is created").
+			Try("write local: %v, use another name, or delete the volume with its data first: appliance volumes rm %s", v.Local, v.Name)
+	}
+	return nil
 }
 
 // hypothetical returns the tasks that must have room: one, or every instance if a

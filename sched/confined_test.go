@@ -3,6 +3,8 @@ package sched
 import (
 	"testing"
 
+	"appliance/raft/command"
+	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
 )
 
@@ -25,6 +27,39 @@ func TestConfinedEnvironments(t *testing.T) {
 			if (err == nil) != (tt.ok || !confined) {
 				t.Errorf("%s, confined %v: %v", tt.name, confined, err)
 			}
+		}
+	}
+}
+
+func TestVolumesThatExistAlready(t *testing.T) {
+	c := commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Level: command.Speaks},
+		Environments: []model.Environment{{Name: "ci", Confined: true}, {Name: "test"}}},
+		&command.RegisterNode{Node: model.Node{ID: "n", Name: "n", Role: model.RoleAgent, Level: command.Speaks}})
+	for _, v := range []model.Volume{{Name: "db-1", Env: "test"}, {Name: "all"}, {Name: "own", Env: "ci"}, {Name: "disk-1", Local: true}} {
+		v.Primary = "n"
+		c.Must(&command.PutVolume{Volume: v})
+	}
+	for _, tt := range []struct {
+		env   string
+		mount model.VolumeMount
+		want  model.Code
+	}{
+		{"ci", model.VolumeMount{Name: "db-1", ReadOnly: true}, model.CodeDenied},
+		{"ci", model.VolumeMount{Name: "db-{instance}"}, model.CodeDenied},
+		{"ci", model.VolumeMount{Name: "db"}, ""},
+		{"ci", model.VolumeMount{Name: "all"}, ""},
+		{"ci", model.VolumeMount{Name: "own"}, ""},
+		{"test", model.VolumeMount{Name: "own"}, ""},
+		{"test", model.VolumeMount{Name: "disk-{instance}"}, model.CodeConflict},
+		{"test", model.VolumeMount{Name: "disk-{instance}", Local: true}, ""},
+		{"test", model.VolumeMount{Name: "disk-1", ReadOnly: true}, ""},
+		{"test", model.VolumeMount{Name: "db-{instance}", Local: true}, model.CodeConflict},
+	} {
+		tt.mount.Path = "/data"
+		err := Admit(c.Store.Snapshot(), &model.AppSpec{ID: "/" + tt.env + "/a", Image: "a", Instances: 1, Volumes: []model.VolumeMount{tt.mount}})
+		if (err == nil) != (tt.want == "") || err != nil && model.CodeOf(err) != tt.want {
+			t.Errorf("%+v in %s: %v", tt.mount, tt.env, err)
 		}
 	}
 }

@@ -21,6 +21,11 @@ func ValidVolumeName(name string) bool { return volumeName.MatchString(name) }
 // PerInstance reports whether every instance mounts a volume of its own.
 func (m VolumeMount) PerInstance() bool { return strings.Contains(m.Name, instanceMark) }
 
+// Names matches the names of the volume for all instances.
+func (m VolumeMount) Names() *regexp.Regexp {
+	return regexp.MustCompile("^" + strings.ReplaceAll(regexp.QuoteMeta(strings.ToValidUTF8(m.Name, "?")), regexp.QuoteMeta(instanceMark), "[0-9]+") + "$")
+}
+
 // ParseExport splits HOST:/PATH, the directory of an NFS server. HOST is a name or an address; of IPv6, in brackets.
 func ParseExport(source string) (host, dir string, ok bool) {
 	host, dir, ok = strings.Cut(source, ":/")
