@@ -2,6 +2,7 @@ package shell
 
 import (
 	"archive/tar"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -82,21 +84,51 @@ type Tree interface {
 // Dir is the Tree of a directory of this machine.
 type Dir struct{ *os.Root }
 
-// Open implements fs.FS. It does not wait for the writer of a pipe.
+// Open implements fs.FS, for regular files and directories.
 func (d Dir) Open(name string) (fs.File, error) {
-	f, err := d.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0)
+	f, err := d.OpenFile(name, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if errors.Is(err, unix.ENOTDIR) {
+		f, err = d.regular(name, os.O_RDONLY)
+	}
 	if err != nil {
 		return nil, err // not f: a nil *os.File is no nil fs.File
 	}
 	return f, nil
 }
 
+// regular opens a file if it is a regular one. An app can put a device there at any time, which only the app itself
+// is kept from opening.
+func (d Dir) regular(name string, flags int) (*os.File, error) {
+	f, err := d.OpenFile(name, unix.O_PATH|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
+		return nil, cmp.Or(err, fmt.Errorf("%s is not a regular file", name))
+	}
+	fd, err := unix.Open(self(f), flags|unix.O_NONBLOCK|unix.O_CLOEXEC, 0) // nor does it wait for a lease
+	if err != nil {
+		return nil, &fs.PathError{Op: "open", Path: name, Err: err}
+	}
+	return os.NewFile(uintptr(fd), name), nil
+}
+
 // ReadLink implements fs.ReadLinkFS.
 func (d Dir) ReadLink(name string) (string, error) { return d.Readlink(name) }
 
-// Create implements Tree. It does not wait for the reader of a pipe.
+// Create implements Tree. It replaces a symbolic link, as tar does: an earlier copy may have brought it.
 func (d Dir) Create(name string, mode fs.FileMode) (io.WriteCloser, error) {
-	return d.OpenFile(name, os.O_CREATE|os.O_TRUNC|os.O_WRONLY|unix.O_NONBLOCK, mode)
+	if info, err := d.Lstat(name); err == nil && info.Mode()&fs.ModeSymlink != 0 {
+		if err := d.Remove(name); err != nil {
+			return nil, err
+		}
+	}
+	f, err := d.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, mode)
+	if errors.Is(err, fs.ErrExist) {
+		return d.regular(name, os.O_TRUNC|os.O_WRONLY)
+	}
+	return f, err
 }
 
 // SetInfo implements Tree.
@@ -341,7 +373,13 @@ func (u *unpacker) place(name string) (string, error) {
 		_, rest, _ := strings.Cut(at, "/")
 		at = path.Join(u.name, rest)
 	}
-	return path.Join(u.dir, at), nil
+	at = path.Join(u.dir, at)
+	for dir := path.Dir(at); dir != u.dir && !slices.ContainsFunc(u.open, func(h *tar.Header) bool { return h.Name == dir }); dir = path.Dir(dir) {
+		if info, err := u.tree.Lstat(dir); err != nil || !info.IsDir() { // a link could lead to files beside the copy
+			return "", cmp.Or(err, fmt.Errorf("the archive has a file %q, but %s is no directory", name, dir))
+		}
+	}
+	return at, nil
 }
 
 func (u *unpacker) one(h *tar.Header, content io.Reader) error {
@@ -382,6 +420,9 @@ func (u *unpacker) one(h *tar.Header, content io.Reader) error {
 	case tar.TypeReg:
 	default:
 		return fmt.Errorf("%s: a file of type %q", h.Name, h.Typeflag)
+	}
+	if info, _ := u.tree.Lstat(name); info != nil && info.Mode()&fs.ModeSymlink != 0 && name == path.Join(u.dir, u.name) {
+		return model.Errorf(model.CodeInvalid, "%s is a link", name).Try("name what it leads to")
 	}
 	f, err := u.tree.Create(name, mode)
 	if err != nil {

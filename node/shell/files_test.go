@@ -3,12 +3,15 @@ package shell
 import (
 	"archive/tar"
 	"bytes"
+	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
+
+	"appliance/raft/needs"
 
 	"golang.org/x/sys/unix"
 )
@@ -139,5 +142,44 @@ func TestUnpackRefusesPipes(t *testing.T) {
 		}
 	case <-time.After(10 * time.Second):
 		t.Error("it waits for a reader")
+	}
+}
+
+// An app can make a device, but not open it. Nor may the node do that for it.
+func TestCopyOpensNoDevice(t *testing.T) {
+	needs.Root(t)
+	dir := t.TempDir()
+	if err := unix.Mknod(filepath.Join(dir, "null"), unix.S_IFCHR|0o666, int(unix.Mkdev(1, 3))); err != nil {
+		t.Fatal(err)
+	}
+	if err := Unpack(archiveOf(t, "null", "text"), dir, "/", Belonging(-1, -1)); err == nil {
+		t.Error("it was written")
+	}
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer root.Close()
+	if _, err := (Dir{root}).Open("null"); err == nil {
+		t.Error("it was opened")
+	}
+}
+
+func TestLinksOfAnEarlierCopyAreNotFollowed(t *testing.T) {
+	home := t.TempDir()
+	own, copied := filepath.Join(home, "own"), filepath.Join(home, "data")
+	err := errors.Join(os.WriteFile(own, []byte("mine"), 0o600), os.Mkdir(copied, 0o700),
+		os.Symlink("../own", filepath.Join(copied, "file")), os.Symlink("..", filepath.Join(copied, "up")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if Unpack(archiveOf(t, "x", "theirs"), home, "/data/file", Belonging(-1, -1)) == nil {
+		t.Error("a link that was named has been replaced or followed")
+	}
+	for name, works := range map[string]bool{"data/file": true, "data/up/own": false} {
+		err := Unpack(archiveOf(t, name, "theirs"), home, "/", Belonging(-1, -1))
+		if got, _ := os.ReadFile(own); string(got) != "mine" || (err == nil) != works {
+			t.Errorf("after %s the other file has %q: %v", name, got, err)
+		}
 	}
 }

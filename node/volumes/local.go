@@ -52,8 +52,6 @@ func (v *Service) makeLocal(vol *model.Volume) (string, error) {
 // removeLocal deletes a local volume and returns the freed disk space in bytes.
 func (v *Service) removeLocal(identity string) (freed uint64, err error) {
 	dir := v.local(identity)
-	if freed, err = server.DiskUse(dir); err != nil {
-		return 0, err
-	}
+	freed, _ = server.DiskUse(dir) // too little if the app has made paths that are too long
 	return freed, os.RemoveAll(dir)
 }

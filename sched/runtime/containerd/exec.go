@@ -87,7 +87,7 @@ func (r *Runtime) execProcess(ctx context.Context, c client.Container, spec runt
 		if err != nil {
 			return nil, wrap(err, "exec in container %s", c.ID())
 		}
-		if err := oci.WithUser(spec.User)(ctx, r.client, &info, s); err != nil {
+		if err := r.withUsers(oci.WithUser(spec.User))(ctx, r.client, &info, s); err != nil {
 			return nil, runtime.Fail(runtime.ErrInvalid, err, "exec in container %s as %s", c.ID(), spec.User)
 		}
 	}

@@ -2,7 +2,6 @@ package containerd
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -29,13 +28,6 @@ func optionOpts(spec runtime.ContainerSpec) []oci.SpecOpts {
 	}
 	if spec.ShmBytes > 0 {
 		opts = append(opts, oci.WithDevShmSize(spec.ShmBytes>>10))
-	}
-	for _, m := range spec.Tmpfs {
-		options := []string{"nosuid", "nodev", "noexec"}
-		if m.Bytes > 0 {
-			options = append(options, fmt.Sprintf("size=%d", m.Bytes))
-		}
-		opts = append(opts, oci.WithMounts([]specs.Mount{{Type: "tmpfs", Source: "tmpfs", Destination: m.Path, Options: options}}))
 	}
 	return opts
 }

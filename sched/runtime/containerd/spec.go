@@ -52,6 +52,7 @@ func (r *Runtime) specOpts(spec runtime.ContainerSpec, img client.Image, netns s
 	if spec.User != "" {
 		opts = append(opts, oci.WithUser(spec.User), oci.WithAdditionalGIDs(spec.User))
 	}
+	opts = []oci.SpecOpts{r.withUsers(opts...)} // the image names a user, too
 	if spec.ReadOnlyRootFS {
 		opts = append(opts, oci.WithRootFSReadonly())
 	}
@@ -60,7 +61,7 @@ func (r *Runtime) specOpts(spec runtime.ContainerSpec, img client.Image, netns s
 	if err != nil {
 		return nil, err
 	}
-	opts = append(opts, oci.WithMounts(mounts), withParentsFirst, withResources(spec.Resources))
+	opts = append(opts, oci.WithMounts(mounts), withResources(spec.Resources))
 	if spec.ReadOnlyRootFS {
 		opts = append(opts, r.withVolumes(spec, img))
 	}
@@ -91,8 +92,16 @@ func networkOpts(spec runtime.ContainerSpec, netns string) []oci.SpecOpts {
 	return append(opts, oci.WithHostname(hostname))
 }
 
+// mounts returns those that follow the engine's own: outer ones first, as with Docker, so that none hides another.
 func (r *Runtime) mounts(spec runtime.ContainerSpec) ([]specs.Mount, error) {
 	var out []specs.Mount
+	for _, m := range spec.Tmpfs {
+		options := []string{"nosuid", "nodev", "noexec"}
+		if m.Bytes > 0 {
+			options = append(options, fmt.Sprintf("size=%d", m.Bytes))
+		}
+		out = append(out, specs.Mount{Type: "tmpfs", Source: "tmpfs", Destination: m.Path, Options: options})
+	}
 	files, err := r.writeFiles(spec)
 	if err != nil {
 		return nil, err
@@ -112,18 +121,13 @@ func (r *Runtime) mounts(spec runtime.ContainerSpec) ([]specs.Mount, error) {
 		}
 		out = append(out, specs.Mount{Type: "bind", Source: m.Source, Destination: m.Destination, Options: options})
 	}
+	depth := func(m specs.Mount) int { return strings.Count(filepath.Clean(m.Destination), "/") }
+	slices.SortStableFunc(out, func(a, b specs.Mount) int { return depth(a) - depth(b) })
 	return out, nil
 }
 
 // hasMountSetattr reports whether the kernel has mount_setattr(2), as from Linux 5.12 on.
 var hasMountSetattr = sync.OnceValue(func() bool { return unix.MountSetattr(-1, "", 0, &unix.MountAttr{}) != unix.ENOSYS })
-
-// withParentsFirst orders mounts as Docker does, so that none hides another.
-func withParentsFirst(_ context.Context, _ oci.Client, _ *containers.Container, s *specs.Spec) error {
-	depth := func(m specs.Mount) int { return strings.Count(filepath.Clean(m.Destination), "/") }
-	slices.SortStableFunc(s.Mounts, func(a, b specs.Mount) int { return depth(a) - depth(b) })
-	return nil
-}
 
 func fileLimit() *specs.POSIXRlimit {
 	limit := uint64(maxFiles)

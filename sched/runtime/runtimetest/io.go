@@ -192,7 +192,7 @@ func testNestedMounts(t *testing.T, s *suite) {
 		t.Error("in the outer mount:", hidden)
 	}
 	s.exec(t, id, "write", "/keep/here/x", "x") // the image's VOLUME
-	if s.info.Name != "docker" { // which protects these from version 25 on
+	if s.info.Name != "docker" {                // which protects these from version 25 on
 		s.exec(t, id, "write", "/keep/disk/x", "x")
 	}
 	if written, _ := filepath.Glob(filepath.Join(kept, "*", "x")); len(written) > 0 {
