@@ -47,9 +47,8 @@ func Permit(s *state.Snapshot, spec *model.AppSpec) (*model.Environment, error) 
 			Because("the id %s begins with it", spec.ID).Try("choose an existing one, or create it: appliance env create %s", name)
 	}
 	for m, v := range existingVolumes(s, spec) {
-		if env.Confined && v.Env != "" && v.Env != env.Name {
-			return nil, model.Errorf(model.CodeDenied, "%s may not mount %s", spec.ID, m.Name).
-				Because("volume %s is of the environment %s, and %s is confined", v.Name, v.Env, env.Name).
+		if why := foreign(s, env, v, m.ReadOnly); why != "" {
+			return nil, model.Errorf(model.CodeDenied, "%s may not mount %s", spec.ID, m.Name).Because("%s", why).
 				Try("use another name; an operator can make a copy for all environments: appliance volumes clone %s NAME", v.Name)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"appliance/raft/model"
+	"appliance/raft/state"
 )
 
 // usualCapabilities are those that every container has unless it drops them.
@@ -38,4 +39,19 @@ func admitConfined(env *model.Environment, spec *model.AppSpec) error {
 	}
 	return model.Errorf(model.CodeDenied, "%s is not allowed in the environment %s", spec.ID, env.Name).Because("%s, and the environment is confined", why).
 		Try("do without it, or deploy to an environment that is not confined; an operator can change that: appliance env create %s", env.Name)
+}
+
+// foreign returns why apps of an environment may not mount a volume, "" if they may. What others write to a volume of a
+// confined environment could be read there, too.
+func foreign(s *state.Snapshot, env *model.Environment, v *model.Volume, readOnly bool) string {
+	if env == nil || v.Env == "" || v.Env == env.Name {
+		return ""
+	}
+	switch owner := state.Environments.Get(s, v.Env); {
+	case env.Confined:
+		return "volume " + v.Name + " is of the environment " + v.Env + ", and " + env.Name + " is confined"
+	case owner != nil && owner.Confined && !readOnly:
+		return "volume " + v.Name + " is of the confined environment " + v.Env + ", so others may only read it"
+	}
+	return ""
 }

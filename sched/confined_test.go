@@ -6,6 +6,7 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
+	"appliance/raft/state"
 )
 
 func TestConfinedEnvironments(t *testing.T) {
@@ -50,7 +51,8 @@ func TestVolumesThatExistAlready(t *testing.T) {
 		{"ci", model.VolumeMount{Name: "db"}, ""},
 		{"ci", model.VolumeMount{Name: "all"}, ""},
 		{"ci", model.VolumeMount{Name: "own"}, ""},
-		{"test", model.VolumeMount{Name: "own"}, ""},
+		{"test", model.VolumeMount{Name: "own", ReadOnly: true}, ""},
+		{"test", model.VolumeMount{Name: "own"}, model.CodeDenied},
 		{"test", model.VolumeMount{Name: "disk-{instance}"}, model.CodeConflict},
 		{"test", model.VolumeMount{Name: "disk-{instance}", Local: true}, ""},
 		{"test", model.VolumeMount{Name: "disk-1", ReadOnly: true}, ""},
@@ -60,6 +62,10 @@ func TestVolumesThatExistAlready(t *testing.T) {
 		err := Admit(c.Store.Snapshot(), &model.AppSpec{ID: "/" + tt.env + "/a", Image: "a", Instances: 1, Volumes: []model.VolumeMount{tt.mount}})
 		if (err == nil) != (tt.want == "") || err != nil && model.CodeOf(err) != tt.want {
 			t.Errorf("%+v in %s: %v", tt.mount, tt.env, err)
+		}
+		p := Pending{Task: &model.Task{Instance: 1}, Spec: &model.AppSpec{Volumes: []model.VolumeMount{tt.mount}}, App: &model.App{}, Env: state.Environments.Get(c.Store.Snapshot(), tt.env)}
+		if p.mount(c.Store.Snapshot(), func() map[string][]model.Claim { return nil }); (p.Held != "") != (tt.want == model.CodeDenied) {
+			t.Errorf("%+v in %s, in a release that is older than the volume: %q", tt.mount, tt.env, p.Held)
 		}
 	}
 }

@@ -99,6 +99,9 @@ func (m *matcher) advise(all []model.Refusal) (cause, fix string) {
 		return fmt.Sprintf("%s are excluded by a constraint (%s: %s)", count, node.Node.Name, nearest.Detail),
 			"relax the constraint, use fewer instances, or add an agent that satisfies it"
 	case model.RefusedVolume:
+		if m.Foreign {
+			return nearest.Detail, "use a volume of another name; an operator can make a copy for all environments with appliance volumes clone"
+		}
 		if len(m.Pins) > 0 && m.Held == "" {
 			return nearest.Detail, "bring that node back; if its disk is lost, stop the app, then: appliance volumes rm " + m.Pins[0].Name + ", and deploy it again with an empty volume"
 		}

@@ -98,7 +98,8 @@ type Pending struct {
 	Env     *model.Environment // nil if deleted
 	Volumes []string           // named volumes that are not ready yet
 	Pins    []*model.Volume    // local volumes: the task has to run where they are
-	Held    string             // why a volume is not free: another task still writes to it
+	Held    string             // why a volume is not free: another task still writes to it, or it is Foreign
+	Foreign bool               // a volume is of an environment that is kept apart from the app's
 }
 
 // Queue returns the waiting tasks of apps, in the order of the state.
@@ -139,6 +140,10 @@ func (p *Pending) mount(s *state.Snapshot, held func() map[string][]model.Claim)
 	claims := p.Task.Claims(p.Spec, command.Ran(s, p.App.ID, p.Task.Release))
 	for _, c := range claims {
 		v := state.Volumes.Get(s, c.Volume)
+		if v != nil && p.Held == "" { // it may be younger than the release
+			p.Held = foreign(s, p.Env, v, c.ReadOnly)
+			p.Foreign = p.Held != ""
+		}
 		switch {
 		case v != nil && v.Local:
 			p.Pins = append(p.Pins, v)
