@@ -23,7 +23,9 @@ const (
 	// maxUDPSessions limits the file descriptors of one port. Further clients take the place
 	// of quiet ones: those of DNS have a new port for each question.
 	maxUDPSessions = 8192
-	maxDatagram    = 64 << 10
+	// udpInUse is how long a client that has returned keeps its place: longer than the pauses of WireGuard.
+	udpInUse    = 30 * time.Second
+	maxDatagram = 64 << 10
 )
 
 // A UDPServer forwards the datagrams of one port to a service. Those of one
@@ -48,10 +50,12 @@ type udpClient struct {
 }
 
 type udpSession struct {
-	up   *net.UDPConn
-	to   *target
-	done func(failed bool)
-	seen atomic.Int64 // last datagram either way, Unix nanoseconds
+	up    *net.UDPConn
+	to    *target
+	done  func(failed bool)
+	seen  atomic.Int64 // last datagram either way, Unix nanoseconds
+	used  bool         // the client has returned after a second, unlike one of DNS; guarded by UDPServer.mu
+	began time.Time
 }
 
 var datagrams = sync.Pool{New: func() any { b := make([]byte, maxDatagram); return &b }}
@@ -96,24 +100,25 @@ func (s *UDPServer) Run(ctx context.Context) error {
 }
 
 // session returns the session of a client, a new one if necessary, or nil if
-// there is no backend.
+// there is no backend or no room.
 func (s *UDPServer) session(ctx context.Context, client udpClient, answers *sync.WaitGroup) *udpSession {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old := s.sessions[client]
 	if old != nil && !old.to.closed.Load() {
+		old.used = time.Since(old.began) > time.Second
 		return old
 	}
 	if old != nil {
 		old.up.Close() // this ends its answer goroutine
-	} else if len(s.sessions) >= cmp.Or(s.limit, maxUDPSessions) {
-		s.evict()
+	} else if len(s.sessions) >= cmp.Or(s.limit, maxUDPSessions) && !s.evict() {
+		return nil
 	}
 	up, to, done, err := s.Proxy.dialService(ctx, "udp", s.Service, nil)
 	if err != nil {
 		return nil // counted
 	}
-	session := &udpSession{up: up.(*net.UDPConn), to: to, done: done}
+	session := &udpSession{up: up.(*net.UDPConn), to: to, done: done, began: time.Now()}
 	session.seen.Store(time.Now().UnixNano())
 	s.sessions[client] = session
 	answers.Go(func() {
@@ -129,20 +134,24 @@ func (s *UDPServer) session(ctx context.Context, client udpClient, answers *sync
 	return session
 }
 
-// evict ends the quietest of some sessions. Called with mu held.
-func (s *UDPServer) evict() {
+// evict ends the quietest of some sessions, and reports whether there was one that is not in use. Called with mu held.
+func (s *UDPServer) evict() bool {
 	var quietest udpClient
 	since, sample := int64(math.MaxInt64), 32
 	for client, session := range s.sessions { // from a random place
-		if seen := session.seen.Load(); seen < since {
+		if seen := session.seen.Load(); seen < since && (!session.used || time.Since(time.Unix(0, seen)) > udpInUse) {
 			quietest, since = client, seen
 		}
 		if sample--; sample == 0 {
 			break
 		}
 	}
-	s.sessions[quietest].up.Close()
-	delete(s.sessions, quietest)
+	session := s.sessions[quietest]
+	if session != nil {
+		session.up.Close()
+		delete(s.sessions, quietest)
+	}
+	return session != nil
 }
 
 func (s *UDPServer) endAll() {

@@ -137,6 +137,7 @@ func TestNewUDPClientsTakeThePlaceOfQuietOnes(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = s.Run(t.Context()) })
 	t.Cleanup(wg.Wait)
+	var steady udpClient
 	for i := range 20 {
 		c, err := net.Dial("udp", l.LocalAddr().String())
 		if err != nil {
@@ -144,7 +145,12 @@ func TestNewUDPClientsTakeThePlaceOfQuietOnes(t *testing.T) {
 		}
 		defer c.Close()
 		c.SetDeadline(time.Now().Add(10 * time.Second))
-		c.Write([]byte("question"))
+		if c.Write([]byte("question")); i == 0 {
+			c.Read(make([]byte, 100))
+			time.Sleep(time.Second + 10*time.Millisecond)
+			c.Write([]byte("and another"))
+			steady.addr = c.LocalAddr().(*net.UDPAddr).AddrPort()
+		}
 		if _, err := c.Read(make([]byte, 100)); err != nil {
 			t.Fatalf("client %d: %v", i, err)
 		}
@@ -154,4 +160,10 @@ func TestNewUDPClientsTakeThePlaceOfQuietOnes(t *testing.T) {
 	if len(s.sessions) > s.limit {
 		t.Error(len(s.sessions), "sessions")
 	}
+	for client := range s.sessions {
+		if client.addr.Port() == steady.addr.Port() {
+			return
+		}
+	}
+	t.Error("a session that is in use has ended")
 }
