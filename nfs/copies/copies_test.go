@@ -391,3 +391,31 @@ func TestCopyIsRecordedAfterAnError(t *testing.T) {
 	}
 	c.complete(1) // after an error when it was dropped
 }
+
+// Also without a write, the cluster's log must not go on calling a copy complete that is not.
+func TestCopyOfAnUnusedVolumeEndsToCount(t *testing.T) {
+	for name, wanted := range map[string][]string{"its master was removed": nil, "its disk is empty": {"b"}} {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t)
+			c.inSync = []string{"b"}
+			v, p := c.serve("a")
+			defer v.Close()
+			defer p.Close()
+			recorded, record := make(chan []string, 10), p.Record
+			p.Record = func(ctx context.Context, inSync []string) error {
+				recorded <- inSync
+				return record(ctx, inSync)
+			}
+			p.Want(wanted)
+			select {
+			case inSync := <-recorded:
+				if len(inSync) > 0 {
+					t.Error("recorded is", inSync)
+				}
+			case <-time.After(10 * time.Second):
+				t.Fatal("nothing is recorded")
+			}
+			c.complete(len(wanted))
+		})
+	}
+}

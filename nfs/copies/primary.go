@@ -156,6 +156,10 @@ func (p *Primary) Want(nodes []string) {
 			delete(p.follows, node)
 		}
 	}
+	for _, node := range p.without(func(node string) bool { return slices.Contains(nodes, node) }) {
+		p.lost[node] = true
+		p.recordSoon() // without a write, nothing else would
+	}
 	for _, node := range nodes {
 		if p.follows[node] == nil && p.ctx.Err() == nil {
 			ctx, cancel := context.WithCancel(p.ctx)
@@ -286,22 +290,43 @@ func (p *Primary) record(ctx context.Context, inSync []string) error {
 	defer p.mu.Unlock()
 	if err == nil {
 		p.recorded = slices.Clone(inSync)
-	} else if !p.retrying && p.ctx.Err() == nil {
-		p.retrying = true
-		p.runs.Go(p.recordAgain)
+	} else {
+		p.recordSoon()
 	}
 	return err
 }
 
-// recordAgain runs after an error of Record, until the cluster's log has all copies that count: only those can
+// recordSoon starts recordAgain unless it runs. Called with mu held.
+func (p *Primary) recordSoon() {
+	if !p.retrying && p.ctx.Err() == nil {
+		p.retrying = true
+		p.runs.Go(p.recordAgain)
+	}
+}
+
+// recordAgain runs until the cluster's log has all copies that count, and none that is lost: only those can
 // take this node's place. Writes go on meanwhile.
 func (p *Primary) recordAgain() {
 	for again := true; again && sleep.For(p.ctx, retryAfter) == nil; {
-		err := p.drop(func(node string) bool { return !p.lost[node] })
+		err := p.drop(p.there)
 		p.mu.Lock()
-		again = !errors.Is(err, ErrMoved) && len(p.recorded) < len(p.counted)
+		again = !errors.Is(err, ErrMoved) && (len(p.recorded) < len(p.counted) || len(p.without(p.there)) > 0)
 		p.retrying = again
 		p.mu.Unlock()
+	}
+}
+
+// there reports whether a copy is not lost. Called with mu held.
+func (p *Primary) there(node string) bool { return !p.lost[node] }
+
+// disown has a copy count no more that turns out to lack records, as after its disk was replaced.
+func (p *Primary) disown(node string) {
+	p.mu.Lock()
+	counts := p.counted[node]
+	p.lost[node] = true
+	p.mu.Unlock()
+	if counts {
+		_ = p.drop(func(other string) bool { return other != node }) // after an error recordAgain does it
 	}
 }
 
@@ -354,6 +379,9 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 	if hold == nil {
 		l.acked = 0 // until the copy says what it has on disk
 		l.sent = []time.Time{time.Now()}
+		if have.volume != sha256.Sum256(file) || have.at.LSN < v.Position().LSN {
+			p.disown(node)
+		}
 		at = v.Position().LSN
 		if hold = v.Hold(at); hold == nil {
 			return errors.New("the log was just deleted")

@@ -376,8 +376,8 @@ func FinishCopy(dir string) error {
 	return writeSumsLSN(dir, table.lsn)
 }
 
-// FinishRestore makes the volume in dir complete: it replays the log, and forgets the clients, which
-// were those of the original.
+// FinishRestore makes the volume in dir complete: it replays the log, and forgets the clients and the
+// epoch, which were those of the original: the terms of a new volume begin again.
 func FinishRestore(dir string) error {
 	if err := FinishCopy(dir); err != nil {
 		return err
@@ -393,5 +393,9 @@ func FinishRestore(dir string) error {
 	for _, session := range v.Origins() {
 		err = errors.Join(err, v.Forget(session))
 	}
-	return errors.Join(err, v.Close())
+	if err := errors.Join(err, v.Close()); err != nil { // with a checkpoint
+		return err
+	}
+	v.t.epoch = 0
+	return writeSnapshot(dir, v.t.Encode())
 }

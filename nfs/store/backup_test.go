@@ -130,3 +130,29 @@ func unlink(t testing.TB, v *Volume, name string) {
 	}
 	wait(t, v, lsn)
 }
+
+// With the epoch of the original, primaries of different terms would use the same one, and each would think that it had
+// led before.
+func TestRestoredVolumeBeginsWithItsOwnEpochs(t *testing.T) {
+	v, dir := open(t, t.TempDir(), Options{}), filepath.Join(t.TempDir(), "copy")
+	defer v.Close()
+	if _, err := v.Lead(copied(true), 40<<16); err != nil {
+		t.Fatal(err)
+	}
+	create(t, v, "old")
+	if err := v.Backup(func(name string, size int64, r io.Reader) error { return restorePart(dir, name, size, r) }); err != nil {
+		t.Fatal(err)
+	}
+	if err := FinishRestore(dir); err != nil {
+		t.Fatal(err)
+	}
+	for term := uint64(1); term < 3; term++ {
+		restored := open(t, dir, Options{})
+		again, err := restored.Lead(copied(true), term<<16)
+		create(t, restored, strings.Repeat("x", int(term)))
+		if _, _, old := restored.Lookup(Root, "old"); again || err != nil || old != nil || restored.Position().Epoch != term<<16 {
+			t.Errorf("in term %d: again %v, at %+v, %v, %v", term, again, restored.Position(), err, old)
+		}
+		restored.Close()
+	}
+}

@@ -74,7 +74,8 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 
 // forceMove has a master serve a volume with a copy that is not complete. The other copies are replaced by it.
 func (s *Server) forceMove(ctx context.Context, v *model.Volume, to, name string) error {
-	if s.Cluster.Alive(v.Primary) && s.Volumes.Status(ctx)[v.Identity()].Failed == "" {
+	n := state.Nodes.Get(s.Store.Snapshot(), v.Primary) // after a restart, one that was never heard of counts as alive
+	if n != nil && n.Status == model.NodeReady && s.Cluster.Alive(n.ID) && s.Volumes.Status(ctx)[v.Identity()].Failed == "" {
 		return model.Errorf(model.CodeConflict, "volume %s cannot move to %s", v.Name, name).Because("its copy there is not complete, and the master that serves the volume reports no fault").
 			Try("wait until the copy is complete: appliance volumes")
 	}

@@ -60,8 +60,12 @@ func (s *Server) majorityWithout(n *model.Node) error {
 
 // onlyCopies returns the volumes whose newest data is on one node only.
 func onlyCopies(snap *state.Snapshot, node string) (names []string) {
+	another := func(id string) bool {
+		n := state.Nodes.Get(snap, id)
+		return id != node && n != nil && n.Status != model.NodeLeft
+	}
 	for v := range state.Volumes.All(snap) {
-		if v.Primary == node && !slices.ContainsFunc(v.InSync, func(id string) bool { return id != node }) {
+		if (v.Primary == node || slices.Contains(v.InSync, node)) && !another(v.Primary) && !slices.ContainsFunc(v.InSync, another) {
 			names = append(names, v.Name)
 		}
 	}

@@ -42,6 +42,10 @@ func TestRemoveNode(t *testing.T) {
 		{name: "a dead master of three", node: "mm2", away: "id-mm2", prepare: func(h *fixture) { down(h, "mm2") }, status: 200},
 		{name: "a dead master while another is silent", node: "mm2", away: "id-mm2 id-mm3", prepare: func(h *fixture) { down(h, "mm2") }, status: 409, says: "1 of the 2 remaining masters"},
 		{name: "the only copy", node: "ms2", prepare: onlyCopy, status: 403, says: "volume data"},
+		{name: "the last copy, after its primary was removed", node: "ms2", status: 403, says: "volume data", prepare: func(h *fixture) {
+			down(h, "ms2")
+			h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "removed", InSync: []string{"removed", "id-ms2"}}})
+		}},
 		{name: "the only copy, risk accepted", node: "ms2", prepare: onlyCopy, risk: "?accept-risk=" + api.RiskLoseLocalData, status: 200},
 		{name: "the only copy, with another risk accepted", node: "ms2", prepare: onlyCopy, risk: "?accept-risk=yes", status: 403, says: "volume data"},
 	}

@@ -681,3 +681,18 @@ func TestBackupAfterOneThatIsGoneAsAWhole(t *testing.T) {
 	}
 	m.create(t, at, 1)
 }
+
+func TestRestoreThatIsRefusedAtItsEndLeavesNoVolume(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	lost, next := newMaster(t, "lost"), newMaster(t, "next")
+	lost.volume(t, "shop", "first")
+	lost.create(t, at, 0)
+	_, err := next.Restore(t.Context(), at, "", func(doing string) {
+		if strings.HasPrefix(doing, "restoring the state") {
+			next.Must(&command.KVTxn{Ops: []command.KVOp{{Verb: "set", Key: "meanwhile"}}})
+		}
+	})
+	if v := state.Volumes.Get(next.Cluster.Store.Snapshot(), "shop"); err == nil || v != nil {
+		t.Errorf("%v, with the volume %+v", err, v)
+	}
+}

@@ -126,7 +126,7 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 	}
 	if err != nil {
 		for _, v := range volumes {
-			err = errors.Join(err, r.Volumes.Discard(v))
+			err = errors.Join(err, r.discard(ctx, v))
 		}
 		return err
 	}
@@ -136,6 +136,18 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 		return model.Errorf(model.CodeUnavailable, "the cluster was restored, but not completely").Because("%v", err).Try("see what is missing: appliance doctor")
 	}
 	return nil
+}
+
+// discard deletes a volume of a restore that has failed. If the state was refused, the same entry has added it anyway.
+func (r *reader) discard(ctx context.Context, v model.Volume) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recordTime)
+	defer cancel()
+	_ = r.Sync(ctx) // else a row may stay, whose volume the doctor reports as gone
+	if row := state.Volumes.Get(r.Store.Snapshot(), v.Name); row != nil && row.Identity() == v.Identity() {
+		_, err := command.Do(ctx, r.Proposer, &command.DeleteVolume{Name: v.Name, At: time.Now().UTC()}) // its master deletes the data
+		return err
+	}
+	return r.Volumes.Discard(v)
 }
 
 // state reads the state's file, and checks whether this cluster can take it.

@@ -358,9 +358,9 @@ func (v *Service) adopt(ctx context.Context, snap *state.Snapshot) (done bool) {
 			err := v.lead(vol)
 			v.noteFailure(vol.Identity(), err)
 			if err == nil && vol.Next != "" && vol.Next != v.Node.ID {
-				if err = v.hand(ctx, vol, vol.Next, "as it was asked for"); err != nil {
+				if err = v.hand(ctx, vol, "as it was asked for", vol.Next); err != nil {
 					failed.Store(true) // it is tried again
-					return errors.Join(err, v.lead(vol))
+					return v.keep(ctx, vol.Identity(), err)
 				}
 			}
 			if err == nil {
@@ -399,8 +399,11 @@ func (v *Service) watchDisk(ctx context.Context) error {
 	return nil
 }
 
-// hand stops serving a volume, and then has another master with a complete copy serve it.
-func (v *Service) hand(ctx context.Context, vol *model.Volume, to, why string) error {
+var errUnfit = errors.New("a copy that counts as complete cannot take over")
+
+// hand stops serving a volume, and then has the first of some masters serve it that has a complete copy.
+func (v *Service) hand(ctx context.Context, vol *model.Volume, why string, candidates ...string) (unfit error) {
+	own, _ := v.server.Stats(vol.Identity()) // zero if it is not served any more
 	if err := v.server.Yield(vol.Identity(), false); err != nil {
 		return err
 	}
@@ -408,10 +411,30 @@ func (v *Service) hand(ctx context.Context, vol *model.Volume, to, why string) e
 		return errors.New("the newest state is not available")
 	}
 	now := identified(v.Store.Snapshot(), vol.Identity())
-	if now == nil || now.Primary != v.Node.ID || !slices.Contains(now.InSync, to) {
+	for _, to := range candidates {
+		if now == nil || now.Primary != v.Node.ID || !slices.Contains(now.InSync, to) {
+			continue
+		}
+		// Without writes, nobody has noticed if that master is gone or has an older disk.
+		if at, err := v.position(ctx, v.Store.Snapshot(), to, now); err != nil || at.LSN < own.LSN {
+			unfit = fmt.Errorf("%w: node %s: %w", errUnfit, to, cmp.Or(err, errors.New("it lacks changes")))
+			continue
+		}
+		return v.move(ctx, &command.MoveVolume{Name: now.Name, Epoch: now.Epoch, Primary: to, InSync: others(now.InSync, v.Node.ID), Members: now.Members, Why: why, Handed: true})
+	}
+	return unfit
+}
+
+// keep serves a volume again after hand has failed with err. A master that is unfit is not tried again.
+func (v *Service) keep(ctx context.Context, identity string, err error) error {
+	vol := identified(v.Store.Snapshot(), identity) // a copy may have become complete meanwhile
+	if vol == nil || vol.Primary != v.Node.ID {
 		return nil
 	}
-	return v.move(ctx, &command.MoveVolume{Name: now.Name, Epoch: now.Epoch, Primary: to, InSync: others(now.InSync, v.Node.ID), Members: now.Members, Why: why, Handed: true})
+	if errors.Is(err, errUnfit) {
+		err = errors.Join(err, v.move(ctx, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: vol.Primary, InSync: vol.InSync, Members: vol.Members}))
+	}
+	return errors.Join(err, v.lead(vol))
 }
 
 // leaveTime limits Leave.
@@ -429,11 +452,8 @@ func (v *Service) Leave() {
 		if vol == nil {
 			continue
 		}
-		for _, to := range others(vol.InSync, v.Node.ID) {
-			if v.Alive(to) {
-				all.Go(func() error { return v.hand(ctx, vol, to, v.Node.Name+" stops") })
-				break
-			}
+		if to := slices.DeleteFunc(others(vol.InSync, v.Node.ID), v.Lost); len(to) > 0 {
+			all.Go(func() error { return v.hand(ctx, vol, v.Node.Name+" stops", to...) })
 		}
 	}
 	if err := all.Wait(); err != nil {

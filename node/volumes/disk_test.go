@@ -40,6 +40,7 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		v := storage(t, c, "id-"+name, dir)
 		v.Node = config.Config{ID: "id-" + name, Name: name, Role: model.RoleMaster, Data: t.TempDir(), Run: t.TempDir()}
 		v.Dialer, v.Alive = wire.NewDialer(keys), func(string) bool { return true }
+		v.Lost = func(string) bool { return false }
 		rpc := http.NewServeMux()
 		rpc.HandleFunc("POST "+PathPosition, v.ServePosition)
 		rpc.HandleFunc("GET "+PathStatus, v.ServeStatus)
@@ -230,5 +231,21 @@ func TestOutdatedMasterStopsNoCopy(t *testing.T) {
 	all["mm1"].noteFailure(old.Identity(), errors.New("the disk is full"))
 	if faults := all["mm1"].faults(outdated); len(faults) > 0 {
 		t.Errorf("the previous primary reports %v", faults)
+	}
+}
+
+func TestVolumeIsHandedOnlyToAMasterThatHasIt(t *testing.T) {
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "good", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}}},
+		&command.PutVolume{Volume: model.Volume{Name: "alone", ID: "2", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1"}}})
+	volume := func(name string) *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), name) }
+	eventually(t, "both are served", func() bool { return len(volume("good").InSync) == 2 && len(all["mm1"].server.Serving()) == 2 })
+	both := []string{"id-mm1", "removed"}
+	c.Must(&command.MoveVolume{Name: "alone", Epoch: volume("alone").Epoch, Primary: "id-mm1", InSync: both, Members: both, Next: "removed"})
+	eventually(t, "the move is given up", func() bool { return volume("alone").Next == "" && len(all["mm1"].server.Serving()) == 2 })
+	all["mm1"].Leave()
+	if good, alone := volume("good").Primary, volume("alone").Primary; good != "id-mm2" || alone != "id-mm1" {
+		t.Errorf("they are served by %s and %s", good, alone)
 	}
 }
