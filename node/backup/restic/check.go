@@ -59,7 +59,7 @@ func (r *Repository) markDamaged(ctx context.Context, piece ID) error {
 	}
 	pack := r.index.packs[r.index.pieces[piece].pack]
 	r.index.damaged[pack] = true
-	return r.storage.Save(ctx, damagedDir+"/"+pack.String(), []byte("appliance has found the pack of this name damaged\n"))
+	return r.storage.Save(ctx, damagedDir+"/"+pack.String(), []byte("the pack of this name is damaged\n"))
 }
 
 // Has reports whether the repository has all pieces of a file.
