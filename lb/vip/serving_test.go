@@ -157,8 +157,7 @@ func TestMovesCutNoConnection(t *testing.T) {
 		t.Run(vip, func(t *testing.T) {
 			l := newLink(t, "a", "b", "client")
 			a, b := l.hosts["a"], l.hosts["b"]
-			a.node(wireConfig{Priority: 200, Addr: vip, NoPreempt: true})
-			wait(t, "first election", 5*time.Second, func() bool { return a.holds(vip) })
+			a.lead(vip)
 			b.node(wireConfig{Priority: 100, Addr: vip, NoPreempt: true})
 			time.Sleep(servingEvery)
 			v := l.hosts["client"].visits(vip)
@@ -311,8 +310,7 @@ func (h *host) container() *host {
 func TestMoveToAThirdNodeCutsNoConnection(t *testing.T) {
 	l := newLink(t, "a", "b", "c", "client")
 	a, b, c := l.hosts["a"], l.hosts["b"], l.hosts["c"]
-	a.node(wireConfig{Priority: 200, Addr: vip4, NoPreempt: true})
-	wait(t, "first election", 5*time.Second, func() bool { return a.holds(vip4) })
+	a.lead(vip4)
 	b.node(wireConfig{Priority: 150, Addr: vip4, NoPreempt: true})
 	c.node(wireConfig{Priority: 50, Addr: vip4, NoPreempt: true})
 	time.Sleep(2 * servingEvery)
@@ -333,8 +331,7 @@ func TestMoveToAThirdNodeCutsNoConnection(t *testing.T) {
 func TestHolderThatReturnsCutsNoConnection(t *testing.T) {
 	l := newLink(t, "a", "b", "client")
 	a, b := l.hosts["a"], l.hosts["b"]
-	a.node(wireConfig{Priority: 200, Addr: vip4, NoPreempt: true})
-	wait(t, "first election", 5*time.Second, func() bool { return a.holds(vip4) })
+	a.lead(vip4)
 	b.node(wireConfig{Priority: 100, Addr: vip4, NoPreempt: true})
 	// It must not return at the moment of an announcement: then it takes the visitors before it can know of b.
 	time.Sleep(announceAfter[len(announceAfter)-1])

@@ -136,8 +136,7 @@ func TestPathBecomesNarrowAfterAMove(t *testing.T) {
 		t.Run(vip, func(t *testing.T) {
 			l := newLink(t, "a", "b", "router")
 			a, b, router := l.hosts["a"], l.hosts["b"], l.hosts["router"]
-			a.node(wireConfig{Priority: 200, Addr: vip, NoPreempt: true})
-			wait(t, "first election", 5*time.Second, func() bool { return a.holds(vip) })
+			a.lead(vip)
 			b.node(wireConfig{Priority: 100, Addr: vip, NoPreempt: true})
 			c := router.container().dialFrom(0, vip)
 			talks(t, c)
@@ -147,6 +146,13 @@ func TestPathBecomesNarrowAfterAMove(t *testing.T) {
 			talks(t, c)
 		})
 	}
+}
+
+// lead starts the first node, which keeps the address against later ones, and waits until it holds it.
+func (h *host) lead(vip string) {
+	h.l.t.Helper()
+	h.node(wireConfig{Priority: 200, Addr: vip, NoPreempt: true})
+	wait(h.l.t, "first election", 5*time.Second, func() bool { return h.holds(vip) })
 }
 
 // move sends the holder a signal, and waits until another host has the address and visitors know it.
@@ -161,8 +167,7 @@ func (h *host) move(to *host, vip string, by syscall.Signal) {
 func TestNodeThatStopsResetsNoConnectionOfAnother(t *testing.T) {
 	l := newLink(t, "a", "b", "c", "client")
 	a, b, c, client := l.hosts["a"], l.hosts["b"], l.hosts["c"], l.hosts["client"]
-	a.node(wireConfig{Priority: 200, Addr: vip4, NoPreempt: true})
-	wait(t, "first election", 5*time.Second, func() bool { return a.holds(vip4) })
+	a.lead(vip4)
 	b.node(wireConfig{Priority: 150, Addr: vip4, NoPreempt: true})
 	c.node(wireConfig{Priority: 50, Addr: vip4, NoPreempt: true})
 	toA := client.dialFrom(0, vip4)
@@ -183,8 +188,7 @@ func TestNodeThatStopsResetsNoConnectionOfAnother(t *testing.T) {
 func TestReplacedProcessLeavesTheFilterAlone(t *testing.T) {
 	l := newLink(t, "a", "b", "client")
 	a, b := l.hosts["a"], l.hosts["b"]
-	a.node(wireConfig{Priority: 200, Addr: vip4, NoPreempt: true})
-	wait(t, "first election", 5*time.Second, func() bool { return a.holds(vip4) })
+	a.lead(vip4)
 	b.node(wireConfig{Priority: 100, Addr: vip4, NoPreempt: true})
 	c := l.hosts["client"].dialFrom(0, vip4)
 	talks(t, c)
