@@ -18,10 +18,19 @@ const filterTable = "appliance-vip"
 // filter sends unknown segments to the nodes that it lists: those of TCP connections that
 // this node does not have, at ports where it listens. They are marked, so that nobody
 // forwards them again. These nodes also get the messages of routers that a packet was too big.
-type filter []netip.Addr
+type filter struct {
+	nodes []netip.Addr
+	// silent: a node that is not listed may have such a connection, so nobody resets it.
+	silent bool
+	// applied is called when the filter is in force, or the kernel has refused it. May be nil.
+	applied func()
+}
 
 // apply replaces the filter in force. Under load the kernel may take a second for that.
 func (f filter) apply(link netlink.Link, addrs []netip.Prefix) error {
+	if f.applied != nil {
+		defer f.applied()
+	}
 	c, err := nftables.New()
 	if err != nil {
 		return fmt.Errorf("nftables: %w", err)
@@ -33,7 +42,7 @@ func (f filter) apply(link netlink.Link, addrs []netip.Prefix) error {
 	t := &nftables.Table{Family: family, Name: filterTable}
 	c.AddTable(t) // so that the deletion cannot fail
 	c.DelTable(t)
-	if len(f) > 0 {
+	if len(f.nodes) > 0 || f.silent {
 		chain := c.AddChain(&nftables.Chain{Name: "unknown", Table: c.AddTable(t), Type: nftables.ChainTypeFilter,
 			// Not before routing: connections that this machine only forwards, as those of its
 			// containers, have no socket here either.
@@ -41,8 +50,11 @@ func (f filter) apply(link netlink.Link, addrs []netip.Prefix) error {
 		rule := func(parts ...[]expr.Any) {
 			c.AddRule(&nftables.Rule{Table: t, Chain: chain, Exprs: slices.Concat(parts...)})
 		}
-		to := toOne
-		if len(f) > 1 {
+		to, spared := toOne, []uint16{toSeveral}
+		if f.silent {
+			spared = append(spared, toOne)
+		}
+		if len(f.nodes) > 1 || f.silent {
 			to = toSeveral
 		}
 		for _, p := range addrs {
@@ -50,10 +62,12 @@ func (f filter) apply(link netlink.Link, addrs []netip.Prefix) error {
 			accept, drop := []expr.Any{&expr.Verdict{Kind: expr.VerdictAccept}}, []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}}
 			// Only a packet with a socket gets past this, whatever it loads. A node that stops has closed its listeners.
 			hasSocket := []expr.Any{&expr.Socket{Key: expr.SocketKeyTransparent, Register: 1}}
+			for _, m := range spared {
+				rule(unknown(ip), marked(ip, m), drop)
+				rule(addressed(ip, unix.IPPROTO_TCP), marked(ip, m), hasSocket, accept)
+				rule(addressed(ip, unix.IPPROTO_TCP), marked(ip, m), drop)
+			}
 			rule(unknown(ip), marked(ip, toOne), accept)
-			rule(unknown(ip), marked(ip, toSeveral), drop)
-			rule(addressed(ip, unix.IPPROTO_TCP), marked(ip, toSeveral), hasSocket, accept)
-			rule(addressed(ip, unix.IPPROTO_TCP), marked(ip, toSeveral), drop)
 			rule(unknown(ip), mark(ip, to), f.send(link), drop)
 			rule(tooBig(ip), marked(ip, toSeveral), accept)
 			rule(tooBig(ip), mark(ip, toSeveral), f.send(link))
@@ -66,7 +80,7 @@ func (f filter) apply(link netlink.Link, addrs []netip.Prefix) error {
 }
 
 func (f filter) send(link netlink.Link) (out []expr.Any) {
-	for _, to := range f {
+	for _, to := range f.nodes {
 		out = append(out,
 			&expr.Immediate{Register: 1, Data: to.AsSlice()},
 			&expr.Immediate{Register: 2, Data: binaryutil.NativeEndian.PutUint32(uint32(link.Attrs().Index))},

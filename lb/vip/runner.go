@@ -33,6 +33,7 @@ type runner struct {
 	asking     chan struct{}   // the same for Gone
 	refreshed  time.Time       // when the addresses were last refreshed
 	previous   Phase           // see Instance
+	yields     bool            // an event of yield is on its way
 	cannotSend error           // set if this node can no longer send adverts
 }
 
@@ -85,11 +86,12 @@ func (r *runner) run(ctx context.Context) error {
 				r.serving.replaced = true
 				r.step(Event{Kind: Leave})
 			} else {
-				r.step(Event{Kind: Stop})
+				r.yield(Stop)
 			}
 		case <-wake.C:
 			r.step(Event{Kind: Tick})
 		case e := <-r.events:
+			r.yields = r.yields && e.Kind != Unhealthy
 			r.step(e)
 		case u, ok := <-links:
 			if !ok {
@@ -140,12 +142,11 @@ func (r *runner) linkChanged(u netlink.LinkUpdate) error {
 // checkHealth calls Health and refreshes the addresses' lifetime in the kernel.
 func (r *runner) checkHealth() {
 	if r.Health != nil {
-		if ok := r.Health(); ok == r.state.Impaired {
-			kind := Unhealthy
-			if ok {
-				kind = Healthy
-			}
-			r.step(Event{Kind: kind})
+		switch ok := r.Health(); {
+		case ok && r.state.Impaired:
+			r.step(Event{Kind: Healthy})
+		case !ok && !r.state.Impaired && !r.yields:
+			r.yield(Unhealthy)
 		}
 	}
 	// Step must detect a stall before an address is refreshed.
@@ -156,6 +157,25 @@ func (r *runner) checkHealth() {
 			r.step(Event{Kind: Fault})
 		}
 	}
+}
+
+// yield passes on an event that makes a holder ask to be replaced, when it is ready for that.
+func (r *runner) yield(kind Kind) {
+	if r.state.Phase != Active {
+		r.step(Event{Kind: kind})
+		return
+	}
+	r.yields = true
+	ready, done := context.WithTimeout(r.ctx, silentWait)
+	r.serving.silence(time.Now(), done)
+	r.tasks.Go(func() {
+		defer done()
+		<-ready.Done()
+		select {
+		case r.events <- Event{Kind: kind}:
+		case <-r.ctx.Done():
+		}
+	})
 }
 
 // step runs the state machine and carries out its actions. A failed action is

@@ -34,6 +34,11 @@ const (
 	// inheritFor is how long a process leaves the packet filter of its predecessor alone: with the
 	// first report it would know only one of the nodes there.
 	inheritFor = 3 * servingEvery
+	// silentFor is how long a holder that asks to be replaced resets no connection: until the
+	// packet filters list whoever has taken over.
+	silentFor = 4 * time.Second
+	// silentWait limits how long it waits for its own packet filter before it asks.
+	silentWait = time.Second
 	// lateVisitors is the default of Instance.Late: how long a node that has lost the addresses accepts connections of
 	// visitors who do not know it yet.
 	lateVisitors = 2 * time.Second
@@ -54,6 +59,7 @@ type serving struct {
 	quiet   map[string]string        // the settings that quieten has changed, with their old values
 	holds   bool
 	filter  filter        // the last one that was wanted
+	silent  time.Time     // until when it must be silent
 	filters chan filter   // for filterRun; the last one counts
 	forgets chan struct{} // for forgetRun
 	reached atomic.Bool   // segments of visitors arrive here: it holds or hides the addresses
@@ -89,8 +95,8 @@ func (s *serving) update(now time.Time) {
 	s.lingers.Store(!s.hidden.IsZero())
 	s.reached.Store(s.holds || !s.hidden.IsZero())
 	maps.DeleteFunc(s.peers, func(_ netip.Addr, until time.Time) bool { return now.After(until) })
-	want := filter(slices.SortedFunc(maps.Keys(s.peers), netip.Addr.Compare))
-	if now.Before(s.inherited) || s.inherited.IsZero() && slices.Equal(want, s.filter) {
+	want := filter{slices.SortedFunc(maps.Keys(s.peers), netip.Addr.Compare), now.Before(s.silent), s.filter.applied}
+	if now.Before(s.inherited) || s.inherited.IsZero() && slices.Equal(want.nodes, s.filter.nodes) && want.silent == s.filter.silent {
 		return
 	}
 	s.filter, s.inherited = want, time.Time{}
@@ -99,6 +105,15 @@ func (s *serving) update(now time.Time) {
 	default:
 	}
 	s.filters <- want
+}
+
+// silence has this node reset no connections for a while, and calls done, maybe several times, when that is so.
+// Two backups may take over at the same time, and an announcement of this node may cross that of its successor. Then
+// segments of a connection to one node arrive at another that does not forward to it yet, but only to this one.
+// Dropped here, they are sent again.
+func (s *serving) silence(now time.Time, done func()) {
+	s.silent, s.filter.silent, s.filter.applied = now.Add(silentFor), false, done
+	s.update(now)
 }
 
 // filterRun changes the packet filter until ctx ends.
@@ -270,8 +285,10 @@ func (i *Instance) Linger(ctx context.Context) error {
 	sock.peers = i.Peers
 	// No more reports are read, so the packet filter stays as it is. But there must be one: without, the
 	// kernel resets the connections of other nodes whose segments the holder sends to all.
-	if holder := i.Status().Holder; !s.replaced && len(s.filter) == 0 && holder.IsValid() {
-		s.warn(filter{holder}.apply(s.link, s.Addresses))
+	last := s.filter
+	if holder := i.Status().Holder; !s.replaced && len(last.nodes) == 0 && holder.IsValid() {
+		last.nodes = []netip.Addr{holder}
+		s.warn(last.apply(s.link, s.Addresses))
 	}
 	var forgets sync.WaitGroup
 	defer forgets.Wait()
@@ -280,6 +297,10 @@ func (i *Instance) Linger(ctx context.Context) error {
 	forgets.Go(func() { s.forgetRun(lasting) })
 	for ctx.Err() == nil && s.continues(time.Now()) {
 		s.report(sock)
+		if last.silent && !s.replaced && time.Now().After(s.silent) {
+			last.silent = false
+			s.warn(last.apply(s.link, s.Addresses))
+		}
 		sleep.For(ctx, servingEvery)
 	}
 	// The kernel still has to send what the servers have written. Visitors reach it while the last report counts.

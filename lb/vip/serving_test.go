@@ -189,14 +189,14 @@ func TestReportsAreLimited(t *testing.T) {
 		s.heard(from, now)
 		from = from.Next()
 	}
-	if n := len(<-s.filters); n != maxServing {
+	if n := len((<-s.filters).nodes); n != maxServing {
 		t.Errorf("the packet filter has %d nodes", n)
 	}
 	now = now.Add(2 * servingFor)
 	s.continues(now)
 	<-s.filters
 	s.heard(from, now)
-	if f := <-s.filters; !slices.Equal(f, filter{from}) {
+	if f := <-s.filters; !slices.Equal(f.nodes, []netip.Addr{from}) {
 		t.Errorf("after that it has %v", f)
 	}
 }
@@ -235,7 +235,7 @@ func TestFilterOfThePreviousProcessStaysUntilAllHaveReported(t *testing.T) {
 	}
 	s.heard(b, now.Add(servingEvery))
 	s.continues(now.Add(inheritFor))
-	if f := <-s.filters; !slices.Equal(f, filter{a, b}) {
+	if f := <-s.filters; !slices.Equal(f.nodes, []netip.Addr{a, b}) {
 		t.Error("the packet filter is", f)
 	}
 }
@@ -325,6 +325,52 @@ func TestMoveToAThirdNodeCutsNoConnection(t *testing.T) {
 	}
 	all[0].more(t)
 	noneCut(t, all...)
+}
+
+// Two backups take over before they hear of each other, and visitors go to one and the other in turn. Each forwards the
+// connections of the other to the previous holder only, which must not reset them.
+func TestTwoSuccessorsCutNoConnection(t *testing.T) {
+	for _, by := range []syscall.Signal{syscall.SIGUSR1, syscall.SIGTERM} {
+		t.Run(by.String(), func(t *testing.T) {
+			l := newLink(t, "a", "b", "c", "client")
+			a, b, c := l.hosts["a"], l.hosts["b"], l.hosts["c"]
+			isolate := func(state string) {
+				l.ip(l.hub, "link set "+b.port+" type bridge_slave isolated "+state)
+				l.ip(l.hub, "link set "+c.port+" type bridge_slave isolated "+state)
+			}
+			a.lead(vip4)
+			b.node(wireConfig{Priority: 150, Addr: vip4, NoPreempt: true})
+			c.node(wireConfig{Priority: 50, Addr: vip4, NoPreempt: true})
+			var all []*visits
+			for range 8 {
+				all = append(all, l.hosts["client"].visits(vip4))
+			}
+			all[0].more(t)
+			isolate("on")
+			a.signal(by)
+			wait(t, "two holders", 5*time.Second, func() bool { return b.holds(vip4) && c.holds(vip4) })
+			time.Sleep(time.Second)
+			isolate("off")
+			wait(t, "one holder", 5*time.Second, func() bool { return b.holds(vip4) && !c.holds(vip4) })
+			all[0].more(t)
+			noneCut(t, all...)
+		})
+	}
+}
+
+// Visitors whose connections no node has get their resets again soon after a move.
+func TestSilenceEnds(t *testing.T) {
+	s := newServing(&Instance{Addresses: []netip.Prefix{netip.MustParsePrefix(vip4)}}, nil, netip.Addr{})
+	now := time.Now()
+	s.holds = true
+	for range 2 {
+		if s.silence(now, func() {}); len(s.filters) == 0 || !(<-s.filters).silent {
+			t.Fatal("it wants no silent packet filter")
+		}
+	}
+	if s.continues(now.Add(silentFor)); len(s.filters) == 0 || (<-s.filters).silent {
+		t.Error("it stays silent")
+	}
 }
 
 // A holder that was cut off does not know it, and still has the address when it is back.
