@@ -112,17 +112,26 @@ func (s *serving) update(now time.Time) {
 // segments of a connection to one node arrive at another that does not forward to it yet, but only to this one.
 // Dropped here, they are sent again.
 func (s *serving) silence(now time.Time, done func()) {
-	s.silent, s.filter.silent, s.filter.applied = now.Add(silentFor), false, done
+	s.silent, s.filter.applied = now.Add(silentFor), done
+	s.inherited = now // replaces any filter, also before all nodes have reported: no harm comes from that while it is silent
 	s.update(now)
 }
 
-// filterRun changes the packet filter until ctx ends.
+// filterRun changes the packet filter until ctx ends. A change that fails is repeated, unless none has ever succeeded.
 func (s *serving) filterRun(ctx context.Context) {
-	for ctx.Err() == nil {
+	var f filter
+	var again <-chan time.Time
+	for works := false; ctx.Err() == nil; {
 		select {
-		case f := <-s.filters:
-			s.warn(f.apply(s.link, s.Addresses))
+		case f = <-s.filters:
+		case <-again:
 		case <-ctx.Done():
+			continue
+		}
+		err := f.apply(s.link, s.Addresses)
+		s.warn(err)
+		if works, again = works || err == nil, nil; works && err != nil {
+			again = time.After(servingEvery)
 		}
 	}
 	select {

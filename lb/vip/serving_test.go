@@ -362,7 +362,7 @@ func TestTwoSuccessorsCutNoConnection(t *testing.T) {
 func TestSilenceEnds(t *testing.T) {
 	s := newServing(&Instance{Addresses: []netip.Prefix{netip.MustParsePrefix(vip4)}}, nil, netip.Addr{})
 	now := time.Now()
-	s.holds = true
+	s.holds, s.inherited = true, now.Add(inheritFor)
 	for range 2 {
 		if s.silence(now, func() {}); len(s.filters) == 0 || !(<-s.filters).silent {
 			t.Fatal("it wants no silent packet filter")

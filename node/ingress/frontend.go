@@ -66,7 +66,7 @@ const (
 	// drainTime is how long clients have to close their connections.
 	drainTime = 500 * time.Millisecond
 	// handOverTime limits the wait for another node to take over.
-	handOverTime = 2 * time.Second
+	handOverTime = 3 * time.Second
 	// idleTime is how long clients can use their idle connections after another process has
 	// taken over. The next answer closes them.
 	idleTime = 5 * time.Second
