@@ -77,7 +77,12 @@ type EndRestore struct {
 	// Foreign says that the file is of another cluster, and this one is empty; see
 	// adopt.
 	Foreign bool `json:"foreign,omitempty" level:"2"`
+	// WithData says that the volumes of that cluster come, too. So what ran once there does not run again.
+	WithData bool `json:"withData,omitempty" level:"7"`
 }
+
+// LevelRestoreWithData is the protocol level of EndRestore.WithData.
+const LevelRestoreWithData = 7
 
 // Restored is the result of EndRestore.
 type Restored struct {
@@ -109,6 +114,9 @@ func (c *EndRestore) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	snap := then.Snapshot()
 	if c.Foreign {
 		out := adopt(tx, index, snap, c.At)
+		if c.WithData {
+			restoreTasks(tx, index, snap)
+		}
 		setClusterIPs(tx, index)
 		clearStaged(tx, index)
 		record(tx, index, c.At, "cluster", head.Name, fmt.Sprintf("the empty state was filled from the snapshot of another cluster (%s, %s)", head.Cluster, head.Time.UTC().Format(time.RFC3339)), nil)

@@ -136,10 +136,19 @@ type DeleteVolume struct {
 	At   time.Time `json:"at,omitzero" level:"3"`
 }
 
-// CheckUnmounted returns an error if a live task mounts the volume.
+// levelLostLocal is the protocol level from which on a local volume can be removed while tasks wait for its node.
+const levelLostLocal = 7
+
+// CheckUnmounted returns an error if a live task mounts the volume. Tasks that wait for the node of a local volume
+// do not count if it was removed: they get an empty volume, while the other instances of their app keep running.
 func CheckUnmounted(s *state.Snapshot, volume string) *model.Error {
+	lost := false
+	if v := state.Volumes.Get(s, volume); v != nil && v.Local && ClusterLevel(s) >= levelLostLocal {
+		n := state.Nodes.Get(s, v.Primary)
+		lost = n == nil || n.Status == model.NodeLeft
+	}
 	for t := range state.Tasks.All(s) {
-		if !t.Live() {
+		if !t.Live() || lost && t.Node == "" {
 			continue
 		}
 		for _, claim := range Claims(s, t) {

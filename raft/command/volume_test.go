@@ -152,3 +152,29 @@ func TestLocalVolumeStaysOnItsNode(t *testing.T) {
 		t.Errorf("to delete: %+v", row)
 	}
 }
+
+// The other instances of a database keep running while one gets an empty volume in place of a lost one.
+func TestLocalVolumeOfARemovedNodeIsReplaced(t *testing.T) {
+	for level, want := range map[int]bool{levelLostLocal - 1: false, levelLostLocal: true} {
+		store, do := ofMasters(t, level)
+		spec := model.AppSpec{ID: "/test/db", Instances: 1, Explicit: true, Volumes: []model.VolumeMount{{Name: "db-{instance}", Path: "/data", Local: true}}}
+		do(&PutEnvironment{Environment: model.Environment{Name: "test"}})
+		do(&CreateRelease{Release: model.Release{App: "/test/db", Spec: spec, CreatedAt: noon}, Instances: 1, Deployment: model.Deployment{ID: "d"}})
+		do(&CreateTasks{Tasks: []model.Task{{ID: "db.a", App: "/test/db", Release: 1}, {ID: "db.b", App: "/test/db", Release: 1}}})
+		do(&Place{Placements: []model.Placement{{Task: "db.a", Node: "n4", At: noon}}})
+		do(&Observe{Node: "n4", Statuses: []model.TaskStatus{{Task: "db.a", State: model.TaskKilled, Seq: 1}}})
+		do(&SetNodeStatus{Node: "n4", Status: model.NodeDown, At: noon})
+		if do(&DeleteVolume{Name: "db-0", At: noon}).Err == nil {
+			t.Error("it was removed while its node may return")
+		}
+		if err := do(&RemoveNode{Node: "n4", At: noon}).Err; err != nil {
+			t.Fatal(err)
+		}
+		err := do(&DeleteVolume{Name: "db-0", At: noon}).Err
+		do(&RegisterNode{Node: model.Node{ID: "n5", Name: "n5", Role: model.RoleAgent, Status: model.NodeReady, Level: level}, At: noon})
+		do(&Place{Placements: []model.Placement{{Task: "db.b", Node: "n5", At: noon}}})
+		if v := state.Volumes.Get(store.Snapshot(), "db-0"); (v != nil && v.Local && v.Primary == "n5") != want {
+			t.Errorf("at level %d: %+v, %v", level, v, err)
+		}
+	}
+}

@@ -66,9 +66,10 @@ const (
 
 // RedirectTo is the address to which a route sends its visitors.
 type RedirectTo struct {
-	URL       string `json:"url"`                 // https://shop.example.com keeps path and query, https://shop.example.com/ and longer ones do not; $1 is the first group of regex
-	Regex     string `json:"regex,omitempty"`     // only addresses that match, such as ^https?://[^/]+/old/(.*); the others reach the app
-	Permanent bool   `json:"permanent,omitempty"` // browsers remember it: status 308 instead of 307
+	URL       string `json:"url"`                      // https://shop.example.com keeps path and query, https://shop.example.com/ and longer ones do not; $1 is the first group of regex
+	Regex     string `json:"regex,omitempty"`          // only addresses that match, such as ^https?://[^/]+/old/(.*); the others reach the app
+	Permanent bool   `json:"permanent,omitempty"`      // browsers remember it: status 308 instead of 307
+	Only      bool   `json:"only,omitempty" level:"7"` // no request reaches the app: those that are not redirected get status 404
 }
 
 // ReplacePath replaces what matches in a path.
