@@ -1,11 +1,13 @@
 package lb
 
 import (
+	"fmt"
 	"maps"
 	"net/http"
 	"net/netip"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 
 	"appliance/raft/model"
@@ -71,7 +73,8 @@ func compile(rules *model.Route, pause *model.Pause) *options {
 
 func headers(in map[string]string) http.Header {
 	out := http.Header{}
-	for k, v := range in {
+	for _, k := range slices.Sorted(maps.Keys(in)) { // all nodes choose the same of two that differ in case
+		v := in[k]
 		k = http.CanonicalHeaderKey(k)
 		if out[k] = nil; v != "" {
 			out[k] = []string{v}
@@ -114,6 +117,10 @@ func (o *options) answers(x *exchange, m *memory) bool {
 			status = http.StatusPermanentRedirect
 		}
 		x.redirect(to, status)
+		return true
+	}
+	if to := o.rules.RedirectTo; to != nil && to.Only {
+		x.page(http.StatusNotFound, "Not found", "This route only redirects, and has no rule for this address.")
 		return true
 	}
 	return false
@@ -197,6 +204,9 @@ func (o *options) forward(x *exchange) {
 func (x *exchange) dress(h http.Header) {
 	if x.r.ProtoMajor == 1 && x.body.stream && !x.body.ended.Load() {
 		defer h.Set("Connection", "close") // net/http would take what the client has not sent yet of the body for the next request
+	}
+	if age := x.route.Options.HSTS; age > 0 && x.from.https && h["Strict-Transport-Security"] == nil {
+		h["Strict-Transport-Security"] = []string{fmt.Sprintf("max-age=%d", int64(age.Seconds()))}
 	}
 	o := x.route.options
 	if o == nil {

@@ -33,6 +33,9 @@ func TestRedirectTo(t *testing.T) {
 		{model.RedirectTo{URL: "https://new.example.com/$2?from=$1", Regex: "^http://([^/]+)/old/(.*)"}, "/old/x", "307 https://new.example.com/x?from=app"},
 		{model.RedirectTo{URL: "https://new.example.com/$1", Regex: "^http://app/old/(.*)"}, "/other", "200 "},
 		{model.RedirectTo{URL: "http://app"}, "/itself", "200 "},
+		{model.RedirectTo{URL: "https://new.example.com/$1", Regex: "^http://app/old/(.*)", Only: true}, "/old/x", "307 https://new.example.com/x"},
+		{model.RedirectTo{URL: "https://new.example.com/$1", Regex: "^http://app/old/(.*)", Only: true}, "/other", "404 "},
+		{model.RedirectTo{URL: "http://app", Only: true}, "/itself", "404 "},
 	} {
 		in.rules(t, model.Route{RedirectTo: &c.rule}, b)
 		resp, err := in.http.Do(in.request(t, "GET", c.path, nil))

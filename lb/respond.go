@@ -1,7 +1,6 @@
 package lb
 
 import (
-	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -59,9 +58,6 @@ func (x *exchange) head(resp *http.Response) {
 	}
 	if h[requestID] == nil {
 		h[requestID] = x.header[requestID]
-	}
-	if age := x.route.Options.HSTS; age > 0 && x.from.https && h["Strict-Transport-Security"] == nil {
-		h["Strict-Transport-Security"] = []string{fmt.Sprintf("max-age=%d", int64(age.Seconds()))}
 	}
 	if x.route.Options.ShowBackend {
 		h["X-Appliance-Backend"] = []string{x.target.id}

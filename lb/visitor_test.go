@@ -204,9 +204,12 @@ func TestHSTSByHTTPSOnly(t *testing.T) {
 		if r.URL.Path == "/own" {
 			w.Header().Set("Strict-Transport-Security", "max-age=1")
 		}
+		if r.URL.Path == "/broken" { // the proxy answers itself
+			panic(http.ErrAbortHandler)
+		}
 	})
 	in.route(t, Options{HSTS: time.Hour}, b)
-	for url, want := range map[string]string{"http://" + in.addr + "/": "", "https://app/": "max-age=3600", "https://app/own": "max-age=1"} {
+	for url, want := range map[string]string{"http://" + in.addr + "/": "", "https://app/": "max-age=3600", "https://app/own": "max-age=1", "https://app/broken": "max-age=3600"} {
 		r, _ := http.NewRequest("GET", url, nil)
 		r.Host = "app"
 		tr := secure
