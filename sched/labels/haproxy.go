@@ -84,7 +84,8 @@ func (rd *reader) unusedGuards() {
 func (rd *reader) vhosts(at string, o settings, r route, hosts []string) {
 	r.StripPrefix = o.take("HTTP_BACKEND_PROXYPASS_PATH")
 	r.AllowIPs = append(r.AllowIPs, words(o.take("BACKEND_NETWORK_ALLOWED_ACL"))...)
-	if on := yes(o.take("REDIRECT_TO_HTTPS")); on {
+	if text := o.take("REDIRECT_TO_HTTPS"); text != "" {
+		on := yes(text)
 		r.Redirect = &on
 	}
 	if yes(o.take("USE_HSTS")) {
@@ -98,7 +99,10 @@ func (rd *reader) vhosts(at string, o settings, r route, hosts []string) {
 		r.BasicAuth = []string{user}
 	}
 	if to := o.take("HTTP_BACKEND_REDIR"); to != "" { // of the root only
-		r.RedirectTo = &model.RedirectTo{Regex: `^(https?://[^/]+)/(\?.*)?$`, URL: "${1}" + strings.ReplaceAll(to, "$", "$$"), Permanent: true}
+		if to = strings.ReplaceAll(to, "$", "$$"); !strings.Contains(to, "://") {
+			to = "${1}/" + strings.TrimPrefix(to, "/")
+		}
+		r.RedirectTo = &model.RedirectTo{Regex: `^(https?://[^/]+)/(\?.*)?$`, URL: to, Permanent: true}
 	}
 	if m := byHeader.FindStringSubmatch(o["BALANCE"]); m != nil {
 		r.Balance = model.BalanceHeader + m[1]

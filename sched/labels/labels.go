@@ -154,7 +154,7 @@ func (rd *reader) add(r route, at place) bool {
 		return true
 	}
 	first := &rd.routes[i]
-	if r.Redirect != nil {
+	if r.Redirect != nil && (first.Redirect == nil || *r.Redirect) {
 		first.Redirect = r.Redirect
 	}
 	r.Redirect = first.Redirect

@@ -73,6 +73,36 @@ func TestRoutesOfLabels(t *testing.T) {
 			R.all.entrypoints=web
 			R.all.middlewares=m
 			M.m.redirectscheme.scheme=https`, `{"host":"a","redirect":true,"basicAuth":["me:x"]}`, ""},
+		{"nor does it if an entry point has TLS", `R.a.rule=Host('a')
+			R.a.middlewares=login
+			R.0.rule=HostRegexp('.+')
+			R.0.entrypoints=web
+			R.0.middlewares=m
+			M.m.redirectscheme.scheme=https`, `{"host":"a","redirect":true,"basicAuth":["me:x"]}`, ""},
+		{"behind another proxy it does", "R.a.rule=Host('a')\nR.a.entrypoints=web\nR.a.middlewares=m\nM.m.redirectscheme.scheme=https\nR.b.rule=Host('b')",
+			`{"host":"b"},{"host":"a","redirect":true}`, ""},
+		{"version 1 has one order", "traefik.frontend.rule=PathPrefixStrip:/a;AddPrefix:/b", `{"host":"*","path":"/a","stripPrefix":"/a","addPrefix":"/b"}`, ""},
+		{"a router without a service serves nobody", `R.www.rule=Host('www.a')
+			R.www.service=noop@internal
+			R.www.middlewares=m
+			M.m.redirectregex.regex=^https://www
+			M.m.redirectregex.replacement=https://b
+			R.all.rule=HostRegexp('.+')
+			R.all.service=noop@internal
+			R.all.middlewares=n
+			M.n.redirectscheme.scheme=https`, `{"host":"www.a","redirect":true,"redirectTo":{"regex":"^https://www","url":"https://b","only":true}}`, ""},
+		{"nor does one with a pattern for the scheme", "R.b.rule=Host('a')\nR.a.rule=Host('a')\nR.a.service=noop@internal\nR.a.middlewares=m\nM.m.redirectregex.regex=^http://(.*)\nM.m.redirectregex.replacement=https://$1",
+			`{"host":"a","redirect":true}`, ""},
+		{"a login beside a redirect stays", "R.a.rule=Host('a') && PathPrefix('/b/')\nR.a.entrypoints=web\nR.a.middlewares=m,login\nM.m.redirectscheme.scheme=https\nR.b.rule=Host('a') && PathPrefix('/b/c')",
+			`{"host":"a","path":"/b","redirect":true,"basicAuth":["me:x"]},{"host":"a","path":"/b/c"}`, ""},
+		{"one proxy that redirects is enough", "R.a.rule=Host('a')\nR.a.middlewares=m\nM.m.redirectscheme.scheme=https\nHAPROXY_0_VHOST=a\nHAPROXY_0_REDIRECT_TO_HTTPS=false",
+			`{"host":"a","redirect":true}`, ""},
+		{"for WebSockets", "R.a.middlewares=m\nM.m.headers.customrequestheaders.Connection=Upgrade\nM.m.headers.customrequestheaders.Upgrade=websocket",
+			`{"host":"app-test"}`, "connection has no effect"},
+		{"HSTS for all below", "R.a.middlewares=m\nM.m.headers.stsSeconds=60\nM.m.headers.stsIncludeSubdomains=true\nM.m.headers.stsPreload=true",
+			`{"host":"app-test","hsts":"1m","responseHeaders":{"Strict-Transport-Security":"max-age=60; includeSubDomains; preload"}}`, ""},
+		{"redirects of marathon-lb", "HAPROXY_0_VHOST=a\nHAPROXY_0_REDIRECT_TO_HTTPS=false\nHAPROXY_0_HTTP_BACKEND_REDIR=https://b/",
+			`{"host":"a","port":0,"redirect":false,"redirectTo":{"regex":"^(https?://[^/]+)/(\\?.*)?$","url":"https://b/","permanent":true}}`, ""},
 		{"text prefix", "R.a.rule=Host('a')\nR.b.rule=Host('a') && PathPrefix('/admin')\nR.b.middlewares=login",
 			`{"host":"a"},{"host":"a","path":"/admin","textPrefix":true,"basicAuth":["me:x"]}`, ""},
 		{"text prefix of marathon-lb", "HAPROXY_0_VHOST=a\nHAPROXY_0_PATH=/admin\nHAPROXY_0_AUTH=r:me:x\nR.a.rule=Host('a')",
@@ -180,9 +210,11 @@ func TestRefusedLabels(t *testing.T) {
 		"R.a.rule=Host('a')\nR.a.tls=true\nHAPROXY_0_VHOST=a\nHAPROXY_0_AUTH=r:me:x":                            "let in different visitors",
 		"R.a.rule=Host('a')\nR.b.rule=PathPrefix('/admin')\nR.b.middlewares=login":                              "traefik.priority",
 		"R.a.rule=Host('a') && PathPrefix('/api')\nR.b.rule=Host('a')\nR.b.middlewares=login\nR.b.priority=100": "traefik.priority",
-		"R.a.tls.options=mtls@file":                        "traefik.tls.options",
-		"R.a.service=api@internal":                         "traefik.service",
-		"R.a.middlewares=m\nM.m.chain.middlewares=m,m,m,m": "names itself",
+		"R.a.tls.options=mtls@file":                                                               "traefik.tls.options",
+		"R.a.rule=PathPrefix('/{p:(a|b)}')":                                                       "traefik.rule",
+		"R.a.middlewares=m,n\nM.m.addprefix.prefix=/a\nM.n.stripprefix.prefixes=/a":               "traefik.order",
+		"R.a.service=api@internal":                                                                "traefik.service",
+		"R.a.middlewares=m\nM.m.chain.middlewares=m,m,m,m":                                        "names itself",
 		"R.a.rule=Host('a')\nS.b.loadbalancer.server.port=0\nS.c.loadbalancer.server.port=1":      "several Traefik services",
 		"traefik.frontend.auth.forward.address=http://a":                                          "traefik.forwardauth",
 		"traefik.frontend.auth.digest.users=a:b:c":                                                "traefik.digestauth",

@@ -36,6 +36,7 @@ func (rd *reader) middlewares(defined settings, names []string, r *model.Route) 
 			rd.unsupported("traefik.middleware", ": %s is not defined in these labels. Define it there, or write what it does as labels %sFIELD", name, ownAll)
 			continue
 		}
+		before := *r
 		for _, kind := range found.names("") {
 			o := found.below(kind + ".")
 			switch {
@@ -48,6 +49,9 @@ func (rd *reader) middlewares(defined settings, names []string, r *model.Route) 
 			default:
 				rd.middleware(name, kind, o, r)
 			}
+		}
+		if strips, replaces := r.StripPrefix != before.StripPrefix, r.ReplacePath != before.ReplacePath; strips && before.ReplacePath != nil || (strips || replaces) && before.AddPrefix != "" {
+			rd.unsupported("traefik.order", ": %s changes the path after another middleware, but here a prefix is removed first, then the path is replaced, then a prefix is added. Write what they do together as one replacepathregex", name)
 		}
 	}
 }
@@ -206,11 +210,14 @@ func setHeader(in *map[string]string, name, value string) {
 	(*in)[name] = value
 }
 
+// ofConnections are headers that people set for WebSockets, which work without that.
+var ofConnections = []string{"connection", "upgrade", "keep-alive"}
+
 func convertHeaders(o settings, r *model.Route) error {
 	for _, option := range slices.Sorted(maps.Keys(o)) {
-		if name, ok := strings.CutPrefix(option, "customrequestheaders."); ok {
+		if name, ok := strings.CutPrefix(option, "customrequestheaders."); ok && !slices.Contains(ofConnections, name) {
 			setHeader(&r.RequestHeaders, name, o.take(option))
-		} else if name, ok := strings.CutPrefix(option, "customresponseheaders."); ok {
+		} else if name, ok := strings.CutPrefix(option, "customresponseheaders."); ok && !slices.Contains(ofConnections, name) {
 			setHeader(&r.ResponseHeaders, name, o.take(option))
 		} else if h, ok := securityHeaders[option]; ok {
 			if value := o.take(option); h[1] == "" {
@@ -231,10 +238,21 @@ func convertHeaders(o settings, r *model.Route) error {
 		r.CORS.MaxAge = model.Duration(time.Duration(age) * time.Second)
 	}
 	age, err := number(o.take("stsseconds"))
-	if age > 0 {
-		r.HSTS = model.Duration(time.Duration(age) * time.Second)
+	if age == 0 {
+		return err
 	}
-	return err
+	r.HSTS = model.Duration(time.Duration(age) * time.Second)
+	more := ""
+	if o.on("stsincludesubdomains") {
+		more += "; includeSubDomains"
+	}
+	if o.on("stspreload") {
+		more += "; preload"
+	}
+	if more != "" {
+		setHeader(&r.ResponseHeaders, "Strict-Transport-Security", fmt.Sprintf("max-age=%d%s", age, more))
+	}
+	return nil
 }
 
 // anyName returns a list of names, nil if * is among them: then all are allowed.

@@ -120,6 +120,8 @@ func (p *ruleParser) one() ([]place, error) {
 				return nil, fmt.Errorf("of the patterns for hosts only those for all names, or all below one, can be converted, not %s", t)
 			}
 			out = append(out, place{host: "*" + strings.ToLower(strings.ReplaceAll(m[1], `\`, ""))})
+		case strings.Contains(t, "{"):
+			return nil, fmt.Errorf("a path with a pattern cannot be converted: %s", t)
 		default:
 			out = append(out, place{path: t[1 : len(t)-1]})
 		}

@@ -3,6 +3,7 @@ package labels
 import (
 	"cmp"
 	"maps"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -82,24 +83,45 @@ func (rd *reader) private(field string, proxies []string) bool {
 // routers adds the routes of all routers, and takes their labels and those of the services.
 func (rd *reader) routers(own, defined settings) {
 	var secure, plain []string
+	entryPoints := map[string]string{} // by router
 	for _, name := range own.names(traefikRouter) {
 		at := traefikRouter + name + "."
 		entries := strings.ToLower(own[at+"entrypoints"])
+		entryPoints[name] = entries
 		if len(own.below(at+"tls")) > 0 || strings.Contains(entries, "secure") || strings.Contains(entries, "https") {
 			secure = append(secure, name)
 		} else {
 			plain = append(plain, name)
 		}
 	}
-	// Those for https come first: the ones for http often do nothing but redirect to them.
+	// Those for https come first: the ones for http often do nothing but redirect to them. Those that redirect come last.
+	var later, last []func()
+	differ := len(slices.Compact(slices.Sorted(maps.Values(entryPoints)))) > 1
 	for i, name := range slices.Concat(secure, plain) {
 		r := route{name: name, https: i < len(secure)}
-		places := rd.router(own, defined, &r)
-		if len(secure) > 0 && !r.https && r.Redirect != nil && r.RedirectTo == nil {
-			rd.redirect(&r, places)
-		} else {
+		places, foreign := rd.router(own, defined, &r)
+		sure := foreign || !r.https && len(secure) > 0
+		// No label says which routers are for https if their entry point has that setting.
+		maybe := !r.https && differ && entryPoints[name] != "" && len(r.BasicAuth)+len(r.AllowIPs) == 0
+		switch {
+		case r.Redirect != nil && r.RedirectTo == nil && (sure || maybe):
+			last = append(last, func() {
+				for _, p := range places {
+					if sure || rd.guards(p) {
+						rd.redirect(&r, p)
+					} else {
+						rd.place(r, []place{p})
+					}
+				}
+			})
+		case foreign:
+			later = append(later, func() { rd.place(r, places) })
+		default:
 			rd.place(r, places)
 		}
+	}
+	for _, add := range slices.Concat(later, last) {
+		add()
 	}
 	for _, name := range own.names(traefikService) {
 		at := traefikService + name + ".loadbalancer."
@@ -115,8 +137,8 @@ func (rd *reader) routers(own, defined settings) {
 	}
 }
 
-// router reads one router into a route, and returns the places for which it is.
-func (rd *reader) router(own, defined settings, r *route) []place {
+// router reads one router into a route, and returns the places for which it is, and whether it does not lead to the app.
+func (rd *reader) router(own, defined settings, r *route) (places []place, foreign bool) {
 	at := traefikRouter + r.name + "."
 	if at := list(own.take(at + "entrypoints")); len(at) > 0 && !slices.ContainsFunc(at, forVisitors) {
 		rd.unsupported("traefik.entrypoints", ": the router %s is for %s alone, but routes are for everybody. Leave it out, or limit who may use it by IPAllowList", r.name, strings.Join(at, ", "))
@@ -134,19 +156,28 @@ func (rd *reader) router(own, defined settings, r *route) []place {
 	places, err := parseRule(rule)
 	if err != nil {
 		rd.unsupported("traefik.rule", ": %v. Write it as labels %sNAME.host and .path", err, ownOne)
-		return nil
+		return nil, false
 	}
 	rd.middlewares(defined, used, &r.Route)
 	name, provider, _ := strings.Cut(to, "@")
-	foreign := !slices.Contains(providers, provider) || name != "" && len(own.below(traefikService+name+".")) == 0 &&
+	foreign = !slices.Contains(providers, provider) || name != "" && len(own.below(traefikService+name+".")) == 0 &&
 		slices.ContainsFunc(rd.Others, func(labels map[string]string) bool { return len(lower(labels, traefikService+name+".")) > 0 })
 	if foreign && r.Redirect == nil && r.RedirectTo == nil { // such as noop@internal
 		rd.unsupported("traefik.service", ": the router %s leads to %s, but routes lead to the app that has the labels. Move them there", r.name, to)
-		return nil
+		return nil, true
+	}
+	if to := r.RedirectTo; foreign && to != nil {
+		if to.Only = true; onlyScheme.MatchString(to.Regex + " " + to.URL) {
+			yes := true
+			r.Redirect, r.RedirectTo = &yes, nil
+		}
 	}
 	rd.service(own, name, &r.Route)
-	return places
+	return places, foreign
 }
+
+// onlyScheme matches the pattern and the replacement of a redirect from http to https.
+var onlyScheme = regexp.MustCompile(`^\^?http://\(\.[*+]\)\$? https://\$(1|\{1\})$`)
 
 // strategies are Traefik's ways to choose an instance.
 var strategies = map[string]string{"wrr": "", "p2c": model.BalanceLeastConn, "hrw": model.BalanceIP}
@@ -173,19 +204,25 @@ func (rd *reader) service(own settings, name string, r *model.Route) {
 
 // redirect applies a router that only sends visitors to https. It gets no route, since that would serve
 // them there, without the middlewares of the routers for https.
-func (rd *reader) redirect(r *route, places []place) {
-	for _, p := range places {
-		found := false
-		for i := range rd.routes {
-			if o := &rd.routes[i]; covers(p.host, o.Host) && below(o.Path, p.path) {
-				o.Redirect, found = r.Redirect, true
-			}
-		}
-		if !found {
-			rd.warn("the Traefik router %s has no effect for %s%s: there is no such router for https", r.name, p.host, p.path)
+func (rd *reader) redirect(r *route, p place) {
+	found := false
+	for i := range rd.routes {
+		if o := &rd.routes[i]; p.has(o) {
+			o.Redirect, found = r.Redirect, true
 		}
 	}
+	if !found {
+		rd.warn("the Traefik router %s has no effect for %s%s: there is no such router for https", r.name, p.host, p.path)
+	}
 }
+
+// guards reports whether a route with a login or a list of addresses is for the path of a place, at one of its hosts.
+func (rd *reader) guards(p place) bool {
+	return slices.ContainsFunc(rd.routes, func(o route) bool { return p.has(&o) && below(p.path, o.Path) && len(o.BasicAuth)+len(o.AllowIPs) > 0 })
+}
+
+// has reports whether all requests of a route are for the place.
+func (p place) has(r *route) bool { return covers(p.host, r.Host) && below(r.Path, p.path) }
 
 // place adds the routes of a router.
 func (rd *reader) place(r route, places []place) {
