@@ -69,3 +69,16 @@ func TestVolumesThatExistAlready(t *testing.T) {
 		}
 	}
 }
+
+// An app that only reads a local volume may be placed first, as after a restore.
+func TestReaderDoesNotCreateALocalVolume(t *testing.T) {
+	c := commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Level: command.Speaks}, Environments: []model.Environment{{Name: "test"}}})
+	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: "db-{instance}", Path: "/data", Local: true}}})
+	for name, waits := range map[string]bool{"db-0": true, "other": false} {
+		p := Pending{Task: &model.Task{}, Spec: &model.AppSpec{Volumes: []model.VolumeMount{{Name: name, ReadOnly: true}}}, App: &model.App{}}
+		if p.mount(c.Store.Snapshot(), func() map[string][]model.Claim { return nil }); (p.Held != "") != waits || (len(p.Volumes) == 0) != waits {
+			t.Errorf("%s: it creates %v; %q", name, p.Volumes, p.Held)
+		}
+	}
+}

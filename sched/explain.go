@@ -103,7 +103,10 @@ func (m *matcher) advise(all []model.Refusal) (cause, fix string) {
 			return nearest.Detail, "use a volume of another name; an operator can make a copy for all environments with appliance volumes clone"
 		}
 		if len(m.Pins) > 0 && m.Held == "" {
-			return nearest.Detail, "bring that node back; if its disk is lost, stop the app, then: appliance volumes rm " + m.Pins[0].Name + ", and deploy it again with an empty volume"
+			return nearest.Detail, "bring that node back; if its disk is lost, remove the node, and begin with an empty volume: appliance volumes rm " + m.Pins[0].Name
+		}
+		if m.Held != "" {
+			return nearest.Detail, "wait for that one; to see its state: appliance ps"
 		}
 		return nearest.Detail, "wait until its server is up; to see its state: appliance volumes"
 	case model.RefusedPorts:

@@ -6,6 +6,8 @@
 package sched
 
 import (
+	"cmp"
+	"slices"
 	"sync"
 	"time"
 
@@ -147,6 +149,7 @@ func (p *Pending) mount(s *state.Snapshot, held func() map[string][]model.Claim)
 		switch {
 		case v != nil && v.Local:
 			p.Pins = append(p.Pins, v)
+		case v == nil && !c.Local && c.ReadOnly && p.awaitsLocal(s, c.Volume):
 		case v == nil && !c.Local: // a local one is created with the placement
 			p.Volumes = append(p.Volumes, c.Volume)
 		}
@@ -157,4 +160,16 @@ func (p *Pending) mount(s *state.Snapshot, held func() map[string][]model.Claim)
 	if h := command.Holder(held(), claims); h != nil {
 		p.Held = "volume " + h.Volume + " allows one writer, and task " + h.Task + " still uses it"
 	}
+}
+
+// awaitsLocal holds the task, and returns true, if a task of another app will create a volume as a local one.
+func (p *Pending) awaitsLocal(s *state.Snapshot, volume string) bool {
+	for a := range state.Apps.All(s) {
+		rel := state.Releases.Get(s, model.ReleaseKey(a.ID, a.Release))
+		if a.ID != p.App.ID && rel != nil && slices.ContainsFunc(rel.Spec.Volumes, func(m model.VolumeMount) bool { return m.Local && m.Names().MatchString(volume) }) {
+			p.Held = cmp.Or(p.Held, "volume "+volume+" is local, and no instance of "+a.ID+" has created it yet")
+			return true
+		}
+	}
+	return false
 }
