@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"appliance/node/shell"
 	"appliance/raft/model"
 	"appliance/raft/state"
 	"appliance/raft/wire"
@@ -116,7 +117,7 @@ func (s *Server) accessLog(w http.ResponseWriter, r *http.Request) error {
 
 // exec needs the permission to deploy: whoever has that can read the same secrets and change the same data anyway.
 func (s *Server) exec(w http.ResponseWriter, r *http.Request) error {
-	_ = http.NewResponseController(w).EnableFullDuplex() // without it no error is sent before the end of the input
+	shell.Duplex(w, r)
 	t := state.Tasks.Get(s.Store.Snapshot(), r.PathValue("task"))
 	if t == nil {
 		return model.Errorf(model.CodeNotFound, "there is no task %s", r.PathValue("task")).Try("list them with: appliance ps")

@@ -89,7 +89,7 @@ func (s *Server) volumeRoutes() {
 
 // volumeFiles lists or copies files of a volume. It needs an operator, as everything that reads volumes as a whole.
 func (s *Server) volumeFiles(w http.ResponseWriter, r *http.Request) error {
-	_ = http.NewResponseController(w).EnableFullDuplex() // without it no error is sent before the end of the input
+	shell.Duplex(w, r)
 	if err := requireEncrypted(r); err != nil {
 		return err
 	}

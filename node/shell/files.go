@@ -331,6 +331,7 @@ type unpacker struct {
 	tree  Tree
 	dir   string
 	name  string // replaces the first part of each path, unless it is empty
+	top   string // the part that it has replaced
 	whole bool   // the archive begins with a dot: its paths have no such part
 	owner Owner
 	open  []*tar.Header // directories that get their time when all in them is written; their names are those in the tree
@@ -346,7 +347,7 @@ func (u *unpacker) run(r io.Reader) error {
 		if err != nil {
 			return err
 		}
-		if h.Typeflag == tar.TypeXGlobalHeader {
+		if slices.Contains([]byte{tar.TypeXGlobalHeader, tar.TypeFifo, tar.TypeChar, tar.TypeBlock}, h.Typeflag) {
 			continue
 		}
 		if err := u.one(h, archive); err != nil {
@@ -355,35 +356,55 @@ func (u *unpacker) run(r io.Reader) error {
 	}
 }
 
-// place returns where a file of the archive goes, "" for the directory itself.
-func (u *unpacker) place(name string) (string, error) {
+// place returns where a file goes that an entry of the archive names, "" for the directory itself.
+func (u *unpacker) place(name string, h *tar.Header) (string, error) {
 	at := path.Clean(name)
-	if !filepath.IsLocal(at) {
-		return "", fmt.Errorf("the archive has a file %q", name)
+	if !filepath.IsLocal(at) || len(at) >= unix.PathMax {
+		return "", fmt.Errorf("the archive has a file %.200q", name)
 	}
 	switch {
 	case at == "." && u.name == "":
 		return "", nil
-	case at == ".":
+	case at == "." && u.top == "":
 		u.whole = true
 		at = u.name
 	case u.name != "" && u.whole:
 		at = path.Join(u.name, at)
 	case u.name != "":
-		_, rest, _ := strings.Cut(at, "/")
+		top, rest, _ := strings.Cut(at, "/")
+		if u.top = cmp.Or(u.top, top); u.top != top {
+			return "", model.Errorf(model.CodeInvalid, "%s and %s cannot both become %s", u.top, top, u.name).Because("only the first was copied").
+				Try("copy the archive into a directory that exists")
+		}
 		at = path.Join(u.name, rest)
 	}
 	at = path.Join(u.dir, at)
-	for dir := path.Dir(at); dir != u.dir && !slices.ContainsFunc(u.open, func(h *tar.Header) bool { return h.Name == dir }); dir = path.Dir(dir) {
-		if info, err := u.tree.Lstat(dir); err != nil || !info.IsDir() { // a link could lead to files beside the copy
-			return "", cmp.Or(err, fmt.Errorf("the archive has a file %q, but %s is no directory", name, dir))
-		}
+	return at, u.directory(path.Dir(at), h)
+}
+
+// directory checks the directory of a file and those above it, and makes them if the archive has left them out.
+func (u *unpacker) directory(dir string, of *tar.Header) error {
+	if dir == u.dir || slices.ContainsFunc(u.open, func(h *tar.Header) bool { return h.Name == dir }) {
+		return nil
 	}
-	return at, nil
+	if err := u.directory(path.Dir(dir), of); err != nil {
+		return err
+	}
+	info, err := u.tree.Lstat(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		if err := u.tree.Mkdir(dir, 0o755); err != nil {
+			return err
+		}
+		return u.finish(dir, &tar.Header{Typeflag: tar.TypeDir, Mode: 0o755, Uid: of.Uid, Gid: of.Gid, ModTime: time.Now()})
+	}
+	if err != nil || !info.IsDir() { // a link could lead to files beside the copy
+		return cmp.Or(err, fmt.Errorf("the archive has a file %q, but %s is no directory", of.Name, dir))
+	}
+	return nil
 }
 
 func (u *unpacker) one(h *tar.Header, content io.Reader) error {
-	name, err := u.place(h.Name)
+	name, err := u.place(h.Name, h)
 	if err != nil || name == "" {
 		return err
 	}
@@ -412,12 +433,12 @@ func (u *unpacker) one(h *tar.Header, content io.Reader) error {
 			}
 			return u.finish(name, h)
 		}
-		old, err := u.place(h.Linkname)
+		old, err := u.place(h.Linkname, h)
 		if err != nil {
 			return err
 		}
 		return u.tree.Link(old, name)
-	case tar.TypeReg:
+	case tar.TypeReg, tar.TypeGNUSparse:
 	default:
 		return fmt.Errorf("%s: a file of type %q", h.Name, h.Typeflag)
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -62,6 +63,35 @@ func TestCopy(t *testing.T) {
 				t.Errorf("%q, %v, %v", got, info, err)
 			}
 		})
+	}
+}
+
+func TestArchivesOfTar(t *testing.T) {
+	from := tree(t, map[string]string{"a": "one", "b": "two", "sub/deep/c": "three", "sparse": ""})
+	if err := errors.Join(os.Truncate(filepath.Join(from, "sparse"), 1<<20), unix.Mkfifo(filepath.Join(from, "pipe"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		files, to, file, content string
+		fails                    bool
+	}{
+		{"pipe a", "/dst", "dst/a", "one", false},
+		{"--sparse sparse", "/dst", "dst/sparse", string(make([]byte, 1<<20)), false},
+		{"sub/deep/c", "/dst", "dst/sub/deep/c", "three", false},
+		{"sub/deep/c", "/new", "new/deep/c", "three", false},
+		{".", "/new", "new/b", "two", false},
+		{"a b", "/new", "new", "one", true},
+		{"a .", "/new", "new", "one", true},
+	} {
+		archive, err := exec.Command("tar", append([]string{"-c", "-C", from}, strings.Fields(c.files)...)...).Output()
+		if err != nil {
+			t.Fatal(err)
+		}
+		to := tree(t, map[string]string{"dst/old": ""})
+		err = Unpack(bytes.NewReader(archive), to, c.to, Belonging(-1, -1))
+		if got, _ := os.ReadFile(filepath.Join(to, c.file)); (err != nil) != c.fails || string(got) != c.content {
+			t.Errorf("%s to %s: %.20q, %v", c.files, c.to, got, err)
+		}
 	}
 }
 

@@ -111,14 +111,23 @@ func Answer(w http.ResponseWriter, r *http.Request, run func(context.Context, Co
 	if err != nil || len(c.Args) == 0 && c.Do != ActionStats {
 		return model.Errorf(model.CodeInvalid, "the request names no command").Because("%v", err).Try("use the same version of appliance here and there")
 	}
-	open(w).serve(r.Context(), c, r.Body, run)
+	open(w, r).serve(r.Context(), c, r.Body, run)
 	return nil
 }
 
+// Duplex lets a handler answer a request of Run before the end of its input, also with an error. HTTP/2 always can. A
+// connection of HTTP/1 is closed afterwards: net/http panics at the next request if the body has ended after the handler.
+func Duplex(w http.ResponseWriter, r *http.Request) {
+	if r.ProtoMajor == 1 {
+		_ = http.NewResponseController(w).EnableFullDuplex()
+		w.Header().Set("Connection", "close")
+	}
+}
+
 // open begins the response to a request whose body is still being received.
-func open(w http.ResponseWriter) *frames {
+func open(w http.ResponseWriter, r *http.Request) *frames {
+	Duplex(w, r)
 	rc := http.NewResponseController(w)
-	_ = rc.EnableFullDuplex()            // HTTP/2 always is
 	_ = rc.SetReadDeadline(time.Time{})  // a user at a terminal may pause for any time
 	_ = rc.SetWriteDeadline(time.Time{}) // and so may the command
 	w.Header().Set("Content-Type", "application/octet-stream")

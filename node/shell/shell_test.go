@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -29,6 +30,13 @@ func server(t *testing.T, http2 bool, run func(context.Context, Command, runtime
 	protocols.SetHTTP1(!http2)
 	protocols.SetUnencryptedHTTP2(http2)
 	srv.Config.Protocols, srv.Config.ReadTimeout = protocols, readTimeout
+	var said bytes.Buffer
+	srv.Config.ErrorLog = log.New(&said, "", 0)
+	t.Cleanup(func() {
+		if said.Len() > 0 {
+			t.Error("the server:", &said)
+		}
+	})
 	srv.Start()
 	srv.Client().Transport.(*http.Transport).Protocols = protocols
 	t.Cleanup(srv.Close)

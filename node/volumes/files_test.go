@@ -158,10 +158,16 @@ func TestFilesStayInTheVolume(t *testing.T) {
 		}
 		for _, entry := range []*tar.Header{{Name: "out/secret", Typeflag: tar.TypeReg, Size: 1}, {Name: "../../secret", Typeflag: tar.TypeReg, Size: 1},
 			{Name: "hard", Typeflag: tar.TypeLink, Linkname: "out/secret"}, {Name: "hard", Typeflag: tar.TypeLink, Linkname: "../../../.." + secret},
-			{Name: "device", Typeflag: tar.TypeChar, Devmajor: 1, Devminor: 1}} {
+			{Name: strings.Repeat("deep/", 1000) + "file", Typeflag: tar.TypeReg}} {
 			if _, err := files(shell.ActionUnpack, "/", archive(entry)); err == nil {
 				t.Errorf("%s: %s is written", name, entry.Name)
 			}
+		}
+		if _, err := files(shell.ActionUnpack, "/", archive(&tar.Header{Name: "device", Typeflag: tar.TypeChar, Devmajor: 1, Devminor: 1})); err != nil {
+			t.Errorf("%s: a device is not left out: %v", name, err)
+		}
+		if _, err := files(shell.ActionList, "device", nil); model.CodeOf(err) != model.CodeNotFound {
+			t.Errorf("%s: a device is written: %v", name, err)
 		}
 	}
 	if got, _ := os.ReadFile(secret); string(got) != "of the node" {
