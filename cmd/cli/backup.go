@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -99,22 +100,27 @@ failed; the backup has the others.`,
 			return err
 		}
 		req.Keep, req.Existing = *keep, *existing
-		return a.backupNow(cmd, req)
+		out, err := a.backupNow(cmd, req)
+		return cmp.Or(err, incomplete(out))
 	}
 	return cmd
 }
 
-func (a *app) backupNow(cmd *cobra.Command, req api.BackupRequest) error {
-	var out backup.Backup
+func (a *app) backupNow(cmd *cobra.Command, req api.BackupRequest) (out backup.Backup, err error) {
 	if err := a.work(cmd, "/backups", req, &out); err != nil {
-		return err
+		return out, err
 	}
-	if err := a.show(out, func(p *ui.Printer) {
+	return out, a.show(out, func(p *ui.Printer) {
 		p.Line("backup %s was stored and checked: %d MiB", out.ID, out.Bytes>>20)
-	}); err != nil || out.Flaws() == "" {
-		return err
+	})
+}
+
+// incomplete returns an error if a backup has flaws.
+func incomplete(b backup.Backup) error {
+	if b.Flaws() == "" {
+		return nil
 	}
-	return model.Errorf(model.CodeUnavailable, "the backup is not complete").Because("%s", out.Flaws()).
+	return model.Errorf(model.CodeUnavailable, "the backup is not complete").Because("%s", b.Flaws()).
 		Try("see what is wrong with appliance doctor, then make another")
 }
 
@@ -141,22 +147,27 @@ func (a *app) backupListCmd() *cobra.Command {
 }
 
 func (a *app) backupRestoreCmd() *cobra.Command {
-	cmd := &cobra.Command{Use: "restore REPOSITORY [BACKUP]", Short: "Fill an empty cluster from a backup", Args: cobra.RangeArgs(1, 2),
+	cmd := &cobra.Command{Use: "restore REPOSITORY [BACKUP]", Short: "Fill an empty cluster from a backup, or get one volume back", Args: cobra.RangeArgs(1, 2),
 		Long: `Fill an empty cluster from a backup, the newest if you name none. Run it on the first
 machine of a new cluster, after appliance init and before you deploy anything. Apps,
 settings, secrets, images and volumes are as they were; the cluster keeps its own
 identity, CA and nodes. Then let the other machines join.
 
+With --volume the cluster can be in use, and nothing in it is changed: it gets a snapshot
+of that volume with the time of the backup in its name. Copy files from it with appliance
+volumes cp, or put all of it back with appliance volumes restore.
+
 You must name a backup if the newest is not complete, or if the repository has those of
 several clusters. It is enough if the repository can be read.`,
-		Example: "  appliance init\n  appliance backup restore /mnt/backup"}
+		Example: "  appliance init\n  appliance backup restore /mnt/backup\n  appliance backup restore /mnt/backup --volume uploads"}
 	request := a.backupFlags(cmd)
+	volume := cmd.Flags().String("volume", "", "restore only this volume, as a snapshot beside it")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		req, err := request(args)
 		if err != nil {
 			return err
 		}
-		if len(args) > 1 {
+		if req.Volume = *volume; len(args) > 1 {
 			req.ID = args[1]
 		}
 		var out backup.Restored
@@ -164,9 +175,18 @@ several clusters. It is enough if the repository can be read.`,
 			return err
 		}
 		return a.show(out, func(p *ui.Printer) {
-			p.Line("restored %s from %s: %s, %s", out.Cluster, out.Time.Local().Format(time.DateTime), ui.Count(out.Apps, "app"), ui.Count(len(out.Volumes), "volume"))
+			if from := out.Time.Local().Format(time.DateTime); *volume == "" {
+				p.Line("restored %s from %s: %s, %s", out.Cluster, from, ui.Count(out.Apps, "app"), ui.Count(len(out.Volumes), "volume"))
+			} else {
+				made := strings.Join(out.Volumes, " ")
+				p.Line("volume %s has what %s had at %s", made, *volume, from)
+				p.Line("to put it back, stop the apps that use it, then: appliance volumes restore %s %s", *volume, made)
+			}
 			if len(out.Empty) > 0 {
 				p.Line("the backup does not have these volumes, they begin empty: %s", strings.Join(out.Empty, ", "))
+			}
+			if len(out.Empty) > 0 && len(out.Ran) > 0 {
+				p.Line("these apps had run once; if one has prepared such a volume, restart it: %s", strings.Join(out.Ran, ", "))
 			}
 			if len(out.Damaged) > 0 {
 				p.Line("these have damaged files, whose damaged parts cannot be read: %s", strings.Join(out.Damaged, ", "))

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -94,7 +95,8 @@ so; their output is in journalctl -u appliance-backup.`,
 			return model.Errorf(model.CodeInvalid, "these credentials cannot be used for later backups").Because("AWS_SESSION_TOKEN is set, and they expire").Try("use those of a user that may only use this bucket")
 		}
 		req.Keep = keep
-		if err := a.backupNow(cmd, req); err != nil { // before anything is written: the place and the password are right
+		first, err := a.backupNow(cmd, req) // before anything is written: the place and the password are right
+		if err != nil {
 			return err
 		}
 		if err := writeSchedule(req, at); err != nil {
@@ -103,9 +105,10 @@ so; their output is in journalctl -u appliance-backup.`,
 		if _, err := a.expectBackups(cmd, every); err != nil {
 			return err
 		}
-		return a.show(scheduled{where, at, keep}, func(p *ui.Printer) {
+		err = a.show(scheduled{where, at, keep}, func(p *ui.Printer) {
 			p.Line("the next ones follow by themselves; see when: systemctl list-timers %s", backupUnit)
 		})
+		return cmp.Or(err, incomplete(first))
 	}
 	return cmd
 }

@@ -19,6 +19,7 @@ type Backups interface {
 	Create(ctx context.Context, at backup.Place, keep int, report func(string)) (backup.Backup, error)
 	List(ctx context.Context, at backup.Place) ([]backup.Backup, error)
 	Restore(ctx context.Context, at backup.Place, id string, report func(string)) (backup.Restored, error)
+	RestoreVolume(ctx context.Context, at backup.Place, id, volume string, report func(string)) (backup.Restored, error)
 }
 
 // BackupRequest is the body of all requests for backups.
@@ -26,6 +27,8 @@ type BackupRequest struct {
 	backup.Place
 	ID   string `json:"id,omitempty"`   // of the backup to restore; empty: the newest
 	Keep int    `json:"keep,omitempty"` // how many backups to keep; 0: all
+	// Volume is the only one to restore; empty: the whole cluster.
+	Volume string `json:"volume,omitempty"`
 }
 
 // BackupSchedule is the body of POST /backups/schedule, which tells the doctor what to expect. The answer is the
@@ -67,6 +70,9 @@ func (s *Server) backupRoutes() {
 		return s.Backups.List(ctx, req.Place)
 	})
 	steps(s, "/backups/restore", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
+		if req.Volume != "" {
+			return s.Backups.RestoreVolume(ctx, req.Place, req.ID, req.Volume, report)
+		}
 		return s.Backups.Restore(ctx, req.Place, req.ID, report)
 	})
 }

@@ -37,6 +37,10 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 	if v == nil {
 		return nil, model.Errorf(model.CodeNotFound, "no volume is called %s", name).Try("list them with: appliance volumes")
 	}
+	if v.Local {
+		return nil, model.Errorf(model.CodeConflict, "volume %s cannot move", name).Because("it is local: only the disk of %s has it", nodeName(snap, v.Primary)).
+			Try("copy its files with appliance volumes cp")
+	}
 	if in.Risk != "" && in.Risk != RiskLoseWrites {
 		return nil, model.Errorf(model.CodeInvalid, "unknown risk %q", in.Risk).Try("--accept-risk=%s", RiskLoseWrites)
 	}
@@ -106,6 +110,9 @@ func (s *Server) moveTarget(snap *state.Snapshot, v *model.Volume, name string) 
 		return "", model.Errorf(model.CodeConflict, "%s serves volume %s already", name, v.Name)
 	case !slices.ContainsFunc(slices.Collect(state.Nodes.All(snap)), func(n *model.Node) bool { return n.Name == name && n.Role == model.RoleMaster }):
 		return "", model.Errorf(model.CodeNotFound, "no master is called %s", name).Try("list the nodes with: appliance status")
+	case !slices.ContainsFunc(v.Members, func(id string) bool { return nodeName(snap, id) == name }):
+		return "", model.Errorf(model.CodeConflict, "volume %s cannot move to %s", v.Name, name).Because("that master is not one of those that have its copies").
+			Try("choose one of them: appliance volumes")
 	}
 	return "", model.Errorf(model.CodeConflict, "volume %s cannot move to %s", v.Name, name).Because("its copy there is not complete").Try("see where complete copies are: appliance volumes")
 }

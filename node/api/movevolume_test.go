@@ -2,8 +2,10 @@ package api_test
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 
 	"appliance/node/api"
@@ -46,5 +48,18 @@ func TestMoveVolumeToAnOlderCopy(t *testing.T) {
 	}
 	if v := state.Volumes.Get(h.Store.Snapshot(), "data"); v.Primary != "id-mm2" || v.Term == 0 || !slices.Equal(v.InSync, []string{"id-mm2"}) {
 		t.Errorf("%+v", v)
+	}
+}
+
+// Nobody shall wait for a copy that is never made.
+func TestMoveVolumeSaysWhereNoCopyIs(t *testing.T) {
+	h := newFixture(t)
+	h.Node("mm2", "192.0.2.2", model.RoleMaster)
+	h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1"}}, &command.PutVolume{Volume: model.Volume{Name: "disk", Primary: "id-mm1", Local: true}})
+	for name, want := range map[string]string{"data": "not one of those", "disk": "it is local"} {
+		var answer map[string]any
+		if h.call(t, http.MethodPost, "/volumes/move", `{"name": "`+name+`", "to": "mm2"}`, &answer); !strings.Contains(fmt.Sprint(answer), want) {
+			t.Errorf("%s: %v", name, answer)
+		}
 	}
 }

@@ -60,6 +60,8 @@ type Volumes interface {
 	// Restore makes a volume on this master from what Backup has written. Nobody uses it before it is
 	// in the state.
 	Restore(ctx context.Context, name string, r io.Reader) (model.Volume, error)
+	// Import adds what Backup has written at some time to the state, as a snapshot of a volume. It returns its name.
+	Import(ctx context.Context, of *model.Volume, at time.Time, r io.Reader) (string, error)
 	// Empty returns a volume that this master creates when it is in the state.
 	Empty(name string) model.Volume
 	// Discard deletes a volume of Restore that did not get into the state.

@@ -130,15 +130,8 @@ func (m *master) volume(t *testing.T, name, text string) {
 func (m *master) content(t *testing.T, name string) (out string) {
 	t.Helper()
 	var archive bytes.Buffer
-	for end := time.Now().Add(10 * time.Second); ; time.Sleep(5 * time.Millisecond) { // until it is served
-		archive.Reset()
-		err := m.Volumes.Backup(t.Context(), name, &archive)
-		if err == nil {
-			break
-		}
-		if time.Now().After(end) {
-			t.Fatal(err)
-		}
+	if err := m.Volumes.Backup(t.Context(), name, &archive); err != nil { // also right after its creation
+		t.Fatal(err)
 	}
 	for in := tar.NewReader(&archive); ; {
 		h, err := in.Next()
@@ -242,6 +235,58 @@ func testRestoreIntoAnEmptyCluster(t *testing.T, at Place) {
 		if _, err := next.Restore(t.Context(), at, c.id, quiet); model.CodeOf(err) != model.CodeConflict {
 			t.Errorf("into a cluster that is not empty: %v", err)
 		}
+	}
+}
+
+// The data that a migration has changed comes back, so it must not run again. That of a local volume does not.
+func TestRestoreRunsNothingAgainThatRunsOnce(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	lost, next := newMaster(t, "lost"), newMaster(t, "next")
+	const node = "agent"
+	lost.Must(&command.RegisterNode{Node: model.Node{ID: node, Name: node, Role: model.RoleAgent, Status: model.NodeReady, Level: command.Speaks}},
+		&command.CreateRelease{Release: model.Release{App: "/test/seed", Spec: model.AppSpec{Once: true}}, Instances: 2, Deployment: model.Deployment{ID: "d"}},
+		&command.CreateRelease{Release: model.Release{App: "/test/fill", Spec: model.AppSpec{Once: true, Volumes: []model.VolumeMount{{Name: "disk", Path: "/d", Local: true}}}},
+			Instances: 1, Deployment: model.Deployment{ID: "e"}},
+		&command.CreateTasks{Tasks: []model.Task{{ID: "filled", App: "/test/fill", Release: 1}, {ID: "ran", App: "/test/seed", Release: 1}, {ID: "runs", App: "/test/seed", Release: 1, Instance: 1}}},
+		&command.Place{Placements: []model.Placement{{Task: "filled", Node: node}, {Task: "ran", Node: node}, {Task: "runs", Node: node}}},
+		&command.Observe{Node: node, Statuses: []model.TaskStatus{{Task: "ran", State: model.TaskFinished, Seq: 1}, {Task: "filled", State: model.TaskFinished, Seq: 2}}})
+	lost.create(t, at, 0)
+	if out, err := next.Restore(t.Context(), at, "", quiet); err != nil || !slices.Equal(out.Ran, []string{"/test/seed"}) || !slices.Equal(out.Empty, []string{"disk"}) {
+		t.Fatalf("%+v %v", out, err)
+	}
+	snap := next.Cluster.Store.Snapshot()
+	if ran := state.Tasks.Get(snap, "ran"); ran == nil || !state.HasRunOnce(snap, ran) || state.Tasks.Count(snap) != 1 {
+		t.Errorf("%d tasks; that which has run is %+v", state.Tasks.Count(snap), ran)
+	}
+}
+
+// An app has deleted its data, in a cluster that is in use.
+func TestRestoreOneVolume(t *testing.T) {
+	link := filepath.Join(t.TempDir(), "backup")
+	if err := os.Symlink(t.TempDir(), link); err != nil {
+		t.Fatal(err)
+	}
+	at, m := Place{Repository: link, Password: "correct horse"}, newMaster(t, "m")
+	m.volume(t, "shop", "then")
+	m.create(t, at, 0)
+	m.Must(&command.DeleteVolume{Name: "shop", At: time.Now()})
+	m.volume(t, "shop", "now")
+	if _, err := m.Restore(t.Context(), at, "", quiet); err == nil || !strings.Contains(err.Error(), "--volume") {
+		t.Errorf("all of it: %v", err)
+	}
+	if _, err := m.RestoreVolume(t.Context(), at, "", "shops", quiet); model.CodeOf(err) != model.CodeNotFound {
+		t.Errorf("another name: %v", err)
+	}
+	out, err := m.RestoreVolume(t.Context(), at, "", "shop", quiet)
+	if err != nil || len(out.Volumes) != 1 {
+		t.Fatalf("%+v %v", out, err)
+	}
+	made := state.Volumes.Get(m.Cluster.Store.Snapshot(), out.Volumes[0])
+	if m.content(t, made.Name) != "then" || m.content(t, "shop") != "now" || made.Env != "test" || made.MaxBytes != 1<<30 {
+		t.Errorf("%+v", made)
+	}
+	if _, err := m.RestoreVolume(t.Context(), at, "", "shop", quiet); model.CodeOf(err) != model.CodeConflict {
+		t.Errorf("again: %v", err)
 	}
 }
 

@@ -27,12 +27,24 @@ type Restored struct {
 	Apps    int      `json:"apps"`
 	Volumes []string `json:"volumes,omitempty"`
 	Empty   []string `json:"empty,omitempty"` // volumes that the backup does not have
+	Ran     []string `json:"ran,omitempty"`   // apps that run once, and do not run again
 }
 
 // Restore fills this cluster, which must be empty, from a backup: that with the id, or the newest if
 // id is empty and that is beyond doubt. The cluster keeps its own identity, CA and nodes. Apps
 // start when everything is here.
-func (s *Service) Restore(ctx context.Context, p Place, id string, report func(string)) (out Restored, err error) {
+func (s *Service) Restore(ctx context.Context, p Place, id string, report func(string)) (Restored, error) {
+	return s.read(ctx, p, id, report, (*reader).restore)
+}
+
+// RestoreVolume adds one volume of a backup to this cluster, as a snapshot with the time of the backup in its name.
+// Nothing that the cluster has is changed. The id is that of Restore.
+func (s *Service) RestoreVolume(ctx context.Context, p Place, id, volume string, report func(string)) (Restored, error) {
+	return s.read(ctx, p, id, report, func(r *reader, ctx context.Context, out *Restored) error { return r.volume(ctx, volume, out) })
+}
+
+// read finds a backup, which cannot be deleted while use runs.
+func (s *Service) read(ctx context.Context, p Place, id string, report func(string), use func(*reader, context.Context, *Restored) error) (out Restored, err error) {
 	repo, err := p.open(ctx)
 	if err != nil {
 		return out, err
@@ -49,7 +61,10 @@ func (s *Service) Restore(ctx context.Context, p Place, id string, report func(s
 		}
 		r := &reader{Service: s, repo: repo, report: report, files: files}
 		out.Backup = describe(from)
-		return r.restore(ctx, &out)
+		if err := r.Sync(ctx); err != nil {
+			return err
+		}
+		return use(r, ctx, &out)
 	})
 	return out, p.explain(err)
 }
@@ -105,8 +120,9 @@ type reader struct {
 }
 
 func (r *reader) restore(ctx context.Context, out *Restored) error {
-	if err := r.Sync(ctx); err != nil {
-		return err
+	if state.Clusters.Get(r.Store.Snapshot(), out.ClusterID) != nil {
+		return model.Errorf(model.CodeConflict, "the backup is of this cluster").Because("a whole backup can only fill a new one").
+			Try("get the data of one volume back with --volume NAME; nothing was changed")
 	}
 	file, head, then, err := r.state(ctx)
 	if err != nil {
@@ -119,7 +135,7 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 	}
 	if err == nil {
 		r.report(fmt.Sprintf("restoring the state of %s", head.Time.Local().Format(time.DateTime)))
-		unsure, err = r.commit(ctx, file, volumes)
+		unsure, err = r.commit(ctx, file, volumes, withoutData(then, out))
 	}
 	if unsure {
 		return err
@@ -150,13 +166,45 @@ func (r *reader) discard(ctx context.Context, v model.Volume) error {
 	return r.Volumes.Discard(v)
 }
 
-// state reads the state's file, and checks whether this cluster can take it.
-func (r *reader) state(ctx context.Context) ([]byte, archive.Header, *state.Snapshot, error) {
+// volume restores one volume, with the settings that it had.
+func (r *reader) volume(ctx context.Context, name string, out *Restored) error {
+	file, err := r.stateFile(ctx)
+	if err != nil {
+		return err
+	}
+	_, then, err := archive.Load(bytes.NewReader(file), int64(len(file)))
+	if err != nil {
+		return err
+	}
+	f, ok := r.files[volumeDir+name+volumeExt]
+	like := state.Volumes.Get(then.Snapshot(), name)
+	if !ok || like == nil {
+		var all []string
+		for v := range state.Volumes.All(then.Snapshot()) {
+			if _, ok := r.files[volumeDir+v.Name+volumeExt]; ok {
+				all = append(all, v.Name)
+			}
+		}
+		return model.Errorf(model.CodeNotFound, "backup %s has no volume %s", out.ID, name).Because("it has: %.1000s", cmp.Or(strings.Join(all, ", "), "none"))
+	}
+	r.report("restoring volume " + name)
+	out.Damaged = slices.DeleteFunc(out.Damaged, func(part string) bool { return part != volumeDir+name })
+	made, err := r.Volumes.Import(ctx, like, out.Time, r.repo.Read(ctx, f))
+	out.Volumes = []string{made}
+	return err
+}
+
+func (r *reader) stateFile(ctx context.Context) ([]byte, error) {
 	f, ok := r.files[stateFile]
 	if !ok || f.Size > command.MaxRestore {
-		return nil, archive.Header{}, nil, model.Errorf(model.CodeInvalid, "this is no backup of a cluster").Because("it has no file %s, or a very large one", stateFile)
+		return nil, model.Errorf(model.CodeInvalid, "this is no backup of a cluster").Because("it has no file %s, or a very large one", stateFile)
 	}
-	file, err := io.ReadAll(r.repo.Read(ctx, f))
+	return io.ReadAll(r.repo.Read(ctx, f))
+}
+
+// state reads the state's file, and checks whether this cluster can take it.
+func (r *reader) state(ctx context.Context) ([]byte, archive.Header, *state.Snapshot, error) {
+	file, err := r.stateFile(ctx)
 	if err != nil {
 		return nil, archive.Header{}, nil, err
 	}
@@ -208,9 +256,24 @@ func (r *reader) images(ctx context.Context) error {
 	return nil
 }
 
+// withoutData returns the tasks that have run once on a volume that begins empty, and must do so again. It notes the
+// apps of the others.
+func withoutData(then *state.Snapshot, out *Restored) (again []string) {
+	for t := range state.Tasks.All(then) {
+		switch {
+		case !state.HasRunOnce(then, t):
+		case slices.ContainsFunc(command.Claims(then, t), func(c model.Claim) bool { return !c.ReadOnly && slices.Contains(out.Empty, c.Volume) }):
+			again = append(again, t.ID)
+		case !slices.Contains(out.Ran, t.App):
+			out.Ran = append(out.Ran, t.App)
+		}
+	}
+	return again
+}
+
 // commit replaces the state, and adds the volumes in the same entry: else apps would start with
 // empty ones.
-func (r *reader) commit(ctx context.Context, file []byte, volumes []model.Volume) (unsure bool, err error) {
+func (r *reader) commit(ctx context.Context, file []byte, volumes []model.Volume, again []string) (unsure bool, err error) {
 	for name, f := range r.files {
 		id, ok := strings.CutPrefix(name, keyDir)
 		if !ok {
@@ -228,7 +291,9 @@ func (r *reader) commit(ctx context.Context, file []byte, volumes []model.Volume
 	if err := command.Stage(ctx, r.Proposer, id, file); err != nil {
 		return false, err
 	}
-	all := []command.Command{&command.EndRestore{ID: id, Commit: true, At: time.Now().UTC(), Foreign: true}}
+	all := []command.Command{&command.EndRestore{ID: id, Commit: true, At: time.Now().UTC(), Foreign: true,
+		WithData: command.ClusterLevel(r.Store.Snapshot()) >= command.LevelRestoreWithData}}
+	all = append(all, &command.ForgetTasks{Tasks: again})
 	for _, v := range volumes {
 		all = append(all, &command.PutVolume{Volume: v})
 	}

@@ -8,9 +8,12 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
+	"time"
 
 	"appliance/node/doctor"
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 	"appliance/raft/state"
 	"appliance/raft/wire"
 )
@@ -27,7 +30,7 @@ func (v *Service) Backup(ctx context.Context, name string, w io.Writer) error {
 		return fmt.Errorf("volume %s does not exist any more", name)
 	}
 	if vol.Primary == v.Node.ID {
-		return v.pack(vol.Identity(), w)
+		return v.pack(ctx, vol.Identity(), w)
 	}
 	n := state.Nodes.Get(snap, vol.Primary)
 	if n == nil {
@@ -51,14 +54,37 @@ func (v *Service) Backup(ctx context.Context, name string, w io.Writer) error {
 
 // ServeBackup sends a volume of this master to another one. After an error the answer is truncated.
 func (v *Service) ServeBackup(w http.ResponseWriter, r *http.Request) {
-	if err := v.pack(r.URL.Query().Get("id"), w); err != nil {
+	if err := v.pack(r.Context(), r.URL.Query().Get("id"), w); err != nil {
 		v.Log.Warn("cannot copy a volume for a backup", "err", err)
 		panic(http.ErrAbortHandler) // the receiver must not take it for complete
 	}
 }
 
+// openTime limits how long a request waits until a volume is served that was just created or moved here.
+const openTime = 10 * time.Second
+
+// awaitServed returns the volume with that identity if this node has it, after waiting until it is opened. Otherwise
+// it returns nil.
+func (v *Service) awaitServed(ctx context.Context, identity string) *model.Volume {
+	ctx, cancel := context.WithTimeout(ctx, openTime)
+	defer cancel()
+	for synced := false; ; {
+		vol := identified(v.Store.Snapshot(), identity)
+		switch here := vol != nil && vol.Primary == v.Node.ID; {
+		case !here && synced:
+			return nil
+		case !here: // the caller may know more
+			v.sync(ctx)
+			synced = true
+		case vol.Local || slices.Contains(v.server.Serving(), identity) || sleep.For(ctx, 10*time.Millisecond) != nil:
+			return vol
+		}
+	}
+}
+
 // pack writes a volume of this master.
-func (v *Service) pack(identity string, w io.Writer) error {
+func (v *Service) pack(ctx context.Context, identity string, w io.Writer) error {
+	v.awaitServed(ctx, identity) // if not, the server says why
 	out := tar.NewWriter(w)
 	err := v.server.Backup(identity, func(part string, size int64, r io.Reader) error {
 		if err := out.WriteHeader(&tar.Header{Name: part, Size: size, Mode: 0o600}); err != nil {

@@ -32,6 +32,16 @@ func (v *Service) Snapshot(ctx context.Context, of string) (string, error) {
 	return name, v.clone(ctx, of, name, false, func(source model.Volume) *model.Volume { return &source })
 }
 
+// Import is Snapshot for what Backup has written at some time. The original need not exist any more.
+func (v *Service) Import(ctx context.Context, of *model.Volume, at time.Time, in io.Reader) (string, error) {
+	name := snapshotName(of.Name, at)
+	if state.Volumes.Get(v.Store.Snapshot(), name) != nil {
+		return name, taken(name)
+	}
+	made, err := v.Restore(ctx, name, in)
+	return name, v.finish(ctx, made, err, of, false)
+}
+
 // snapshotName shortens a name that leaves no room for the time. A checksum stands for its end, where the volumes of
 // instances differ.
 func snapshotName(of string, at time.Time) string {
@@ -65,10 +75,16 @@ func (v *Service) clone(ctx context.Context, from, to string, replace bool, sett
 		}
 	}
 	made, err := v.duplicate(ctx, source, to)
-	like, unsure := settings(*source), false
+	like := settings(*source)
 	if err == nil && like == nil {
 		err = missing(to)
 	}
+	return v.finish(ctx, made, err, like, replace)
+}
+
+// finish installs what Restore has made with the settings of like, or deletes it after an error.
+func (v *Service) finish(ctx context.Context, made model.Volume, err error, like *model.Volume, replace bool) error {
+	unsure := false
 	if err == nil {
 		unsure, err = v.install(ctx, made.WithSettings(like), replace)
 	}

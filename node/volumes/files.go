@@ -42,6 +42,7 @@ const (
 // ActionUnpack, as the caller was permitted. The node that has the data does it, whether an app uses the volume or not.
 func (v *Service) Files(w http.ResponseWriter, r *http.Request, vol *model.Volume, do shell.Action) error {
 	if vol.Primary == v.Node.ID {
+		v.awaitServed(r.Context(), vol.Identity()) // if not, the server says why
 		return v.files(w, r, vol, do)
 	}
 	n := state.Nodes.Get(v.Store.Snapshot(), vol.Primary)
@@ -57,8 +58,8 @@ func (v *Service) Files(w http.ResponseWriter, r *http.Request, vol *model.Volum
 // ServeFiles does what Files does, for masters.
 func (v *Service) ServeFiles(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
-	vol := identified(v.Store.Snapshot(), q.Get("id"))
-	if vol == nil || vol.Primary != v.Node.ID {
+	vol := v.awaitServed(r.Context(), q.Get("id"))
+	if vol == nil {
 		http.Error(w, "this node does not serve the volume: try again in a moment", http.StatusConflict)
 		return
 	}

@@ -49,7 +49,8 @@ func (d Dir) Load(_ context.Context, name string, offset, length int64) ([]byte,
 
 // List implements Storage.
 func (d Dir) List(_ context.Context, dir string) (out []Entry, err error) {
-	err = filepath.WalkDir(d.path(dir), func(path string, e fs.DirEntry, err error) error {
+	// With the slash it may be a link.
+	err = filepath.WalkDir(d.path(dir)+"/", func(path string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return err
 		}
