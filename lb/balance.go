@@ -42,7 +42,9 @@ func (x *exchange) pick(tried []*target) *target {
 	case model.BalanceLeastConn:
 		t = x.pool.best(tried, now, func(i int) float64 { return -float64(x.pool.targets[i].inflight.Load()+1) / float64(x.pool.weights[i]) })
 	default:
-		t = x.pool.hashed(tried, now, x.hashKey(balance))
+		if key := x.hashKey(balance); key != "" { // else in turn, as with HAProxy
+			t = x.pool.hashed(tried, now, key)
+		}
 	}
 	if t == nil {
 		return x.pool.pick(tried, now, random)
@@ -58,7 +60,11 @@ func (x *exchange) hashKey(balance string) string {
 	case model.BalanceURI:
 		return requestTarget(x.r.RequestURI)
 	}
-	return x.r.Header.Get(strings.TrimPrefix(balance, model.BalanceHeader))
+	name := strings.TrimPrefix(balance, model.BalanceHeader)
+	if strings.EqualFold(name, "Host") {
+		return cleanHost(x.r.Host)
+	}
+	return x.r.Header.Get(name)
 }
 
 // hashed returns the target for a key: the same one on every node, as long as it is available. If

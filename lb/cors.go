@@ -37,7 +37,7 @@ func share(c *model.CORS, r *http.Request, h http.Header) {
 		h.Add("Vary", "Origin")
 	}
 	origin := r.Header.Get("Origin")
-	if origin == "" || !shares(c, origin) {
+	if !all && (origin == "" || !shares(c, origin)) { // without Vary, caches use a response for all origins
 		return
 	}
 	if all {

@@ -144,6 +144,10 @@ func TestCORS(t *testing.T) {
 			t.Errorf("%s: %d %v", origin, resp.StatusCode, h)
 		}
 	}
+	in.rules(t, model.Route{CORS: &model.CORS{Origins: []string{"*"}}}, b)
+	if h := in.ask(t, "GET", nil).Header; h.Get("Access-Control-Allow-Origin") != "*" {
+		t.Errorf("what caches keep of a request without an origin: %v", h)
+	}
 }
 
 func TestMaintenancePage(t *testing.T) {
@@ -334,6 +338,22 @@ func TestKeysStayWithTheirInstance(t *testing.T) {
 	}
 }
 
+func TestRequestsWithoutTheirKeyGoInTurn(t *testing.T) {
+	in := startIngress(t, Server{})
+	all := three(t)
+	for header, want := range map[string]int{"X-Tenant": 3, "host": 1} {
+		in.rules(t, model.Route{Balance: model.BalanceHeader + header}, all...)
+		seen := map[string]bool{}
+		for range 9 {
+			_, id := in.get(t, "/")
+			seen[id] = true
+		}
+		if len(seen) != want {
+			t.Errorf("%s: %v", header, seen)
+		}
+	}
+}
+
 func TestLeastConnections(t *testing.T) {
 	in := startIngress(t, Server{})
 	begun, end := make(chan bool, 9), make(chan bool)
@@ -386,6 +406,8 @@ func TestPathsCannotEvadeRules(t *testing.T) {
 		{Host: "app", Service: "svc"}, {Host: "app", PathPrefix: "/admin", Service: "svc", Rules: rules}, {Host: "app", PathPrefix: "/A/Top", Service: "svc", Rules: rules},
 		{Host: "closed", Service: "svc", Rules: rules}, {Host: "closed", PathPrefix: "/public", Service: "svc"},
 		{Host: "*.wild", PathPrefix: "/admin", Service: "svc", Rules: rules}, {Host: "*", Service: "svc"},
+		{Host: "inner", Service: "svc", Rules: &model.Route{AddPrefix: "/Pub;lic/x"}},
+		{Host: "api", PathPrefix: "/api", Service: "svc", Rules: &model.Route{StripPrefix: "/api"}}, {Host: "api", PathPrefix: "/api/admin", Service: "svc", Rules: rules},
 		{Host: "free", Service: "svc"}, {Host: "free", PathPrefix: "/admin", Service: "svc"},
 	}, []Service{{Name: "svc", Backends: []Backend{b}}})
 	if err != nil {
@@ -400,6 +422,11 @@ func TestPathsCannotEvadeRules(t *testing.T) {
 		{403, "app", `/admin /%61dmin /admin//x /admin/x;jsessionid=1 /admin/a%2Fb /admin/X /admin/x/../y /A/Top /A/Top/x`},
 		{400, "app", `//admin /x/../admin /x/%2e%2e/admin /./admin/x /x/..%2fadmin /admin/../x /admin;x /a%2Fb/../admin /x/..;/admin /x/..;a=b/admin /;x/admin
 			/\admin /x\..\admin /x%5c..%5cadmin /admin%5cx /%2561dmin /%252561dmin /Admin /ADMIN/x /a/top /admin%2Fx /admin;%2Fx //x/admin /admin%00.png /admin%20 /admin%0a /admin%3Fx`},
+		{400, "app", `/x/..;/admin/..%3B/..;/users /x\..\admin\a%5C..%5C..\..\users`},
+		{200, "inner", `/ /a/../b /A%2Fb //x/y`},
+		{400, "inner", `/../admin /%2e%2e/admin /a/..;/..;/y`},
+		{200, "api", `/api /api/A%2Fb /api//x`},
+		{400, "api", `/api//x/admin`},
 		{200, "closed", `/public /public/a%2Fb;c`},
 		{403, "closed", `/ /x /publicity`},
 		{400, "closed", `/public/../x /public/..;/x /public/..%2Fx /public%2Fx /public\..\x /PUBLIC`},
@@ -415,7 +442,7 @@ func TestPathsCannotEvadeRules(t *testing.T) {
 				}
 				select {
 				case uri := <-got:
-					if uri != path {
+					if uri != path && c.host != "inner" && c.host != "api" {
 						t.Errorf("%s arrived as %s", path, uri)
 					}
 				default:

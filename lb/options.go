@@ -197,6 +197,13 @@ func (o *options) forward(x *exchange) {
 	if _, stripped := o.strip(path); stripped {
 		x.header["X-Forwarded-Prefix"] = []string{o.rules.StripPrefix}
 	}
+	for k := range x.header {
+		for set := range o.requests {
+			if len(set) == len(k) && variableOf(set) == variableOf(k) {
+				delete(x.header, k)
+			}
+		}
+	}
 	maps.Copy(x.header, o.requests)
 }
 

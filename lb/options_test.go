@@ -83,7 +83,7 @@ func TestHeadersAreSetAndRemoved(t *testing.T) {
 	b, _ := backend(t, "a", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Powered-By", "PHP")
 		w.Header().Set("X-Frame-Options", "ALLOW")
-		fmt.Fprintf(w, "%q %q", r.Header["X-Env"], r.Header["Cookie"])
+		fmt.Fprintf(w, "%q %q", append(r.Header["X-Env"], r.Header["X_env"]...), r.Header["Cookie"])
 	})
 	rule := model.Route{RequestHeaders: map[string]string{"x-env": "test", "Cookie": ""},
 		ResponseHeaders: map[string]string{"X-Powered-By": "", "X-Frame-Options": "DENY", "Content-Type": "", "Date": ""}}
@@ -92,6 +92,7 @@ func TestHeadersAreSetAndRemoved(t *testing.T) {
 		t.Helper()
 		r := in.request(t, "GET", "/", nil)
 		r.Header.Set("X-Env", "forged")
+		r.Header.Set("X_Env", "forged")
 		r.Header.Set("Cookie", "a=b")
 		resp, err := in.http.Do(r)
 		if err != nil {

@@ -26,7 +26,7 @@ func (x *exchange) find() (*snapshot, bool) {
 			return nil, false
 		}
 		if path, _, _ := strings.Cut(requestTarget(x.r.RequestURI), "?"); live.table.evades(x.r.Host, path, &x.route) {
-			x.badRequest("The path leads to different routes, depending on who reads it.")
+			x.badRequest("The path may lead out of its route, depending on who reads it.")
 			return nil, false
 		}
 		if p := x.route.Pause; !p.Active(time.Now()) {

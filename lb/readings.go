@@ -1,6 +1,7 @@
 package lb
 
 import (
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,6 +22,11 @@ func (t *Table) evades(host, path string, found *Route) bool {
 		return false
 	}
 	all, ok := readings(path)
+	if o := found.options; o != nil && ok {
+		var more []string
+		more, ok = o.rewrittenReadings(path)
+		all = append(all, more...)
+	}
 	return !ok || slices.ContainsFunc(all, func(p string) bool {
 		for _, fold := range [...]bool{false, true} {
 			other, _ := t.match(host, p, fold)
@@ -30,6 +36,28 @@ func (t *Table) evades(host, path string, found *Route) bool {
 		}
 		return false
 	})
+}
+
+// rewrittenReadings returns the paths of requests that the app may take the rewritten path for. ok is false if that is
+// too much, or if the path leads out of a prefix that is added.
+func (o *options) rewrittenReadings(path string) (all []string, ok bool) {
+	if add := unescaped(strings.TrimSuffix(o.rules.AddPrefix, "/")); add != "" {
+		const stand = "/p" // for each of its parts, which may be odd themselves
+		root := strings.Repeat(stand, strings.Count(add, "/"))
+		rest := strings.TrimPrefix(o.rewrite(path), strings.TrimSuffix(o.rules.AddPrefix, "/"))
+		if all, ok = readings(root + rest); !ok || slices.ContainsFunc(all, func(p string) bool { return !strings.HasPrefix(p+"/", root+"/") }) {
+			return nil, false
+		}
+	}
+	rest, stripped := o.strip(path)
+	if !stripped {
+		return nil, true
+	}
+	all, ok = readings(rest)
+	for i := range all {
+		all[i] = strings.TrimSuffix(o.rules.StripPrefix, "/") + all[i]
+	}
+	return all, ok
 }
 
 // ruled reports whether a route that requests for a host may have has rules.
@@ -83,9 +111,17 @@ var habits = [...]func(string) string{
 	},
 }
 
+// keptEscapes are those that programs replace late, or never: some take an escaped slash for a part of a name, or look at
+// semicolons, backslashes and dots first.
+var keptEscapes = [...]*regexp.Regexp{regexp.MustCompile(`(?i)%(2f)`), regexp.MustCompile(`(?i)%(2f|3b|5c)`), regexp.MustCompile(`(?i)%(2f|3b|5c|2e)`)}
+
 // readings returns what programs may take a path for. ok is false if that is too much.
 func readings(path string) (all []string, ok bool) {
-	all = []string{unescaped(strings.NewReplacer("%2F", "%252F", "%2f", "%252F").Replace(path))} // some take an escaped slash for a part of a name
+	for _, kept := range keptEscapes {
+		if p := unescaped(kept.ReplaceAllString(path, "%25$1")); !slices.Contains(all, p) {
+			all = append(all, p)
+		}
+	}
 	for i := 0; i < len(all); i++ {
 		for _, read := range habits {
 			if p := read(all[i]); !slices.Contains(all, p) {

@@ -75,11 +75,16 @@ func first(values []string) string {
 	return strings.TrimSpace(s)
 }
 
+// variableOf returns the name of a header with dashes for underscores: CGI, WSGI and PHP make one variable of both.
+func variableOf(name string) string {
+	return http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-"))
+}
+
 // describe sets the headers that tell the app about the visitor. There is one
 // address in them, so that an app finds the right one wherever it looks.
 func (v *visitor) describe(h http.Header) {
 	for k := range h {
-		name := http.CanonicalHeaderKey(strings.ReplaceAll(k, "_", "-")) // CGI, WSGI and PHP make one variable of both
+		name := variableOf(k)
 		if name == "Forwarded" || name == "X-Real-Ip" || strings.HasPrefix(name, "X-Forwarded-") && (name != k || !v.proxied) {
 			delete(h, k)
 		}

@@ -117,6 +117,9 @@ func validateChecks(f *faults, spec *model.AppSpec) {
 
 var hostName = regexp.MustCompile(`^(\*\.)?[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$`)
 
+// escape is one of a URL (RFC 3986, 2.1).
+var escape = regexp.MustCompile(`%[[:xdigit:]]{2}`)
+
 func validateRoutes(f *faults, spec *model.AppSpec) {
 	f.check(len(spec.Routes) <= maxRoutes, "/routes", "are more than %d", maxRoutes)
 	seen := map[string]bool{}
@@ -126,7 +129,8 @@ func validateRoutes(f *faults, spec *model.AppSpec) {
 		f.check(r.Path == "" || strings.HasPrefix(r.Path, "/"), at+"/path", "%q must begin with /", r.Path)
 		f.check(r.HSTS >= 0, at+"/hsts", "is negative")
 		f.check(r.Port >= 0 && r.Port < max(len(spec.Ports), 1), at+"/port", "index %d: the app has %d ports", r.Port, len(spec.Ports))
-		unique(f, seen, r.Host+r.Path, at, "%s is used twice")
+		f.check(!escape.MatchString(r.Path), at+"/path", "%q would match no request: write the characters themselves, not their escapes", r.Path)
+		unique(f, seen, r.Host+strings.TrimRight(r.Path, "/"), at, "%s is used twice")
 		validateRules(f, at, &r)
 	}
 }
