@@ -1,6 +1,8 @@
 package sched
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"appliance/raft/command"
@@ -80,5 +82,17 @@ func TestReaderDoesNotCreateALocalVolume(t *testing.T) {
 		if p.mount(c.Store.Snapshot(), func() map[string][]model.Claim { return nil }); (p.Held != "") != waits || (len(p.Volumes) == 0) != waits {
 			t.Errorf("%s: it creates %v; %q", name, p.Volumes, p.Held)
 		}
+	}
+}
+
+// The data is intact, so nobody must be advised to delete it.
+func TestLocalVolumeOnAMasterWithoutApps(t *testing.T) {
+	c := commandtest.New()
+	c.Node("mm1", "192.0.2.1", model.RoleMaster)
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "db", Primary: "id-mm1", Local: true}})
+	tasks := queue(model.AppSpec{Volumes: []model.VolumeMount{{Name: "db", Local: true}}}, 1)
+	tasks[0].mount(c.Store.Snapshot(), func() map[string][]model.Claim { return nil })
+	if got := fmt.Sprintf("%+v", Explain(tasks, []Offer{agent("a", 9)}, now)); !strings.Contains(got, "on mm1: appliance set --role master,agent") || strings.Contains(got, "removed") {
+		t.Error(got)
 	}
 }

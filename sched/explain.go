@@ -102,6 +102,9 @@ func (m *matcher) advise(all []model.Refusal) (cause, fix string) {
 		if m.Foreign {
 			return nearest.Detail, "use a volume of another name; an operator can make a copy for all environments with appliance volumes clone"
 		}
+		if m.Idle != "" {
+			return nearest.Detail, "let it run apps again; on " + m.Idle + ": appliance set --role master,agent"
+		}
 		if len(m.Pins) > 0 && m.Held == "" {
 			return nearest.Detail, "bring that node back; if its disk is lost, remove the node, and begin with an empty volume: appliance volumes rm " + m.Pins[0].Name
 		}

@@ -100,6 +100,7 @@ type Pending struct {
 	Env     *model.Environment // nil if deleted
 	Volumes []string           // named volumes that are not ready yet
 	Pins    []*model.Volume    // local volumes: the task has to run where they are
+	Idle    string             // name of the node of one of them, if that does not run apps any more
 	Held    string             // why a volume is not free: another task still writes to it, or it is Foreign
 	Foreign bool               // a volume is of an environment that is kept apart from the app's
 }
@@ -149,6 +150,9 @@ func (p *Pending) mount(s *state.Snapshot, held func() map[string][]model.Claim)
 		switch {
 		case v != nil && v.Local:
 			p.Pins = append(p.Pins, v)
+			if n := state.Nodes.Get(s, v.Primary); n != nil && n.Status != model.NodeLeft && !n.RunsApps() {
+				p.Idle = n.Name
+			}
 		case v == nil && !c.Local && c.ReadOnly && p.awaitsLocal(s, c.Volume):
 		case v == nil && !c.Local: // a local one is created with the placement
 			p.Volumes = append(p.Volumes, c.Volume)

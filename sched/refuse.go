@@ -73,6 +73,8 @@ func (m *matcher) refuse(o *Offer) model.Refusal {
 func (m *matcher) describe(node string) string {
 	o := m.offer(node)
 	switch {
+	case o == nil && m.Idle != "":
+		return m.Idle + ", which runs no apps"
 	case o == nil:
 		return "a node that was removed"
 	case o.Node.Status != model.NodeReady:
