@@ -173,7 +173,22 @@ func (c *Client) Stream(ctx context.Context, path string) (io.ReadCloser, error)
 	if err != nil {
 		return nil, err
 	}
-	return resp.Body, nil
+	return failing{resp.Body, resp}, nil
+}
+
+// failing is a body that ends with the error in its trailer, if there is one.
+type failing struct {
+	io.ReadCloser
+	resp *http.Response
+}
+
+func (b failing) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	var f api.Failure
+	if err == io.EOF && json.Unmarshal([]byte(b.resp.Trailer.Get(api.FailureTrailer)), &f) == nil && f.Error != nil {
+		err = f.Error
+	}
+	return n, err
 }
 
 func (c *Client) do(ctx context.Context, method, path string, body io.Reader) (*http.Response, error) {

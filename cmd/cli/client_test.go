@@ -3,6 +3,7 @@ package cli
 import (
 	"bytes"
 	"encoding/json"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"appliance/node/api"
 	"appliance/raft/model"
+	"appliance/raft/wire"
 )
 
 // A response that may be outdated causes one warning on standard error.
@@ -99,12 +101,33 @@ func TestLeaveWaitsForInstances(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := moveInstances(t.Context(), client); err != nil {
+			if err := moveInstances(t.Context(), client, api.LeaveRequest{}); err != nil {
 				t.Error(err)
 			}
 			if want := map[string]int{"others": 0, "alone": 3}[name]; len(tasks) != want {
 				t.Errorf("it returned %d steps early", len(tasks)-want)
 			}
 		})
+	}
+}
+
+// An error after the first line of a log is no line of it.
+func TestStreamEndsWithItsFailure(t *testing.T) {
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = io.WriteString(wire.Flushing(w), "line")
+		w.Header().Set(http.TrailerPrefix+api.FailureTrailer, `{"error": {"code": "unavailable"}}`)
+	}))
+	t.Cleanup(srv.Close)
+	client, err := NewClient(srv.URL, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	body, err := client.Stream(t.Context(), "/access")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer body.Close()
+	if text, err := io.ReadAll(body); string(text) != "line" || model.CodeOf(err) != model.CodeUnavailable {
+		t.Errorf("%q, %v", text, err)
 	}
 }

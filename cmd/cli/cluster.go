@@ -295,17 +295,17 @@ func (a *app) leaveCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "leave",
 		Short: "Remove this machine from the cluster and delete its data",
-		Long:  "Remove this machine from the cluster: its instances move to other nodes and finish\ntheir requests, the service stops, and its copies of images and volumes are\ndeleted. This requires --accept-risk=lose-local-data. Without systemd, stop the\nservice first.",
+		Long:  "Remove this machine from the cluster: its instances move to other nodes and finish\ntheir requests, the service stops, and its copies of images and volumes are\ndeleted. This requires --accept-risk=lose-local-data. Without systemd, stop the\nservice first.\n\nWhile the cluster has other masters, it refuses if only this machine has the latest\ndata of a volume, unless you write --accept-risk=lose-volumes instead.",
 		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if risk != "lose-local-data" {
+			if risk != api.RiskLoseLocalData && risk != api.RiskLoseVolumes {
 				return model.Errorf(model.CodeDenied, "leaving deletes this machine's data").
 					Because("volumes that only this machine holds are lost").Try("to confirm: appliance leave --accept-risk=lose-local-data")
 			}
 			if os.Geteuid() != 0 {
 				return model.Errorf(model.CodeDenied, "only root can do that").Try("run the command with sudo")
 			}
-			if err := a.announceLeave(cmd.Context()); err != nil {
+			if err := a.announceLeave(cmd.Context(), api.LeaveRequest{LoseVolumes: risk == api.RiskLoseVolumes}); err != nil {
 				return err
 			}
 			if err := a.stopService(cmd.Context()); err != nil {
@@ -314,24 +314,27 @@ func (a *app) leaveCmd() *cobra.Command {
 			return a.node.Leave(config.DefaultData, config.DefaultRun)
 		},
 	}
-	cmd.Flags().StringVar(&risk, "accept-risk", "", "lose-local-data")
+	cmd.Flags().StringVar(&risk, "accept-risk", "", "lose-local-data or lose-volumes")
 	return cmd
 }
 
 // announceLeave moves the instances of this node elsewhere, and reports to the cluster
 // that it leaves. If the cluster cannot be reached, it detects the loss later. It returns
-// an error if ctx has ended.
-func (a *app) announceLeave(ctx context.Context) error {
+// an error if ctx has ended, or the cluster needs this node's data.
+func (a *app) announceLeave(ctx context.Context, req api.LeaveRequest) error {
 	c, err := NewClient("unix://"+DefaultSocket, "")
 	if err == nil {
-		moved := moveInstances(ctx, c)
+		moved := moveInstances(ctx, c, req)
 		if ctx.Err() != nil {
 			return model.Errorf(model.CodePending, "this machine is still part of the cluster").Because("the command was interrupted").
 				Try("repeat it, or let the machine run instances again: appliance drain NODE --off")
 		}
-		if err = c.Post(ctx, "/leave", api.LeaveRequest{}, &struct{}{}); err == nil && moved != nil {
+		if err = c.Post(ctx, "/leave", req, &struct{}{}); err == nil && moved != nil {
 			fmt.Fprintln(a.errOut, "note: the instances of this machine end before their successors start:", moved)
 		}
+	}
+	if err != nil && strings.Contains(err.Error(), api.RiskLoseVolumes) { // no other refusal keeps a machine from leaving
+		return err
 	}
 	if err != nil {
 		fmt.Fprintln(a.errOut, "note: the cluster could not be told; it will detect later that this node is gone:", err)
@@ -344,9 +347,10 @@ const moveTime = 30 * time.Second
 
 // moveInstances drains this node, and returns when its instances have finished their
 // requests. Those that no other node takes are not waited for.
-func moveInstances(ctx context.Context, c *Client) error {
+func moveInstances(ctx context.Context, c *Client, req api.LeaveRequest) error {
 	var self model.Node
-	if err := c.Post(ctx, "/leave", api.LeaveRequest{Drain: true}, &self); err != nil {
+	req.Drain = true
+	if err := c.Post(ctx, "/leave", req, &self); err != nil {
 		return err
 	}
 	var nodes []api.NodeView

@@ -51,7 +51,8 @@ then --undo restores its old log. On an agent, --resync fetches the state that i
 holds in memory again.
 
 Nothing is deleted: the old log is kept in the directory "damaged" of the data
-directory.`,
+directory. After a recovery, a copy of a volume that another master serves is kept
+in its directory "volumes", as .before-recovery-TIME-VOLUME.`,
 		Example: `  appliance recover --plan
   appliance recover --accept-risk=lose-writes
   appliance recover --resync
@@ -145,6 +146,7 @@ func printPlan(out *ui.Printer, p *recovery.Plan) {
 		out.Line("LOST: entries %d to %d, which %s has seen", p.Last+1, p.Seen, p.SeenBy)
 	}
 	out.Line("may be lost: changes after index %d that only the masters had which do not answer", max(p.Last, p.Seen))
+	out.Line("may be lost: the last writes to volumes, if this master was away; lost masters that return keep their copies aside")
 	if p.Refused != nil {
 		out.Line("a recovery is not possible: %v", p.Refused)
 	} else {

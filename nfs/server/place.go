@@ -107,6 +107,9 @@ func (s *Server) Lead(name string, t Term) error {
 
 // open opens a volume in order to serve it. Called with the place's use held.
 func (s *Server) open(name string, p *place, t Term) (*export, error) {
+	if err := s.settle(name, p, true); err != nil {
+		return nil, fmt.Errorf("volume %s: %w", name, err)
+	}
 	v, raw, err := p.copy.Take()
 	if err != nil {
 		if _, have := os.Stat(filepath.Join(s.dir, name, "store")); have == nil && errors.Is(err, fs.ErrNotExist) {
@@ -189,6 +192,9 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 	}()
 	if _, err := s.export(name); err == nil { // since the wait for use
 		return errBusy
+	}
+	if err := s.settle(name, p, false); err != nil {
+		return err
 	}
 	return p.copy.Receive(c)
 }

@@ -184,6 +184,9 @@ func (s *Server) RemoveVolume(name string) (freed uint64, err error) {
 	if err := errors.Join(s.yield(name, p, true), p.copy.Close()); err != nil {
 		s.o.Log.Warn("removed volume was not closed properly", "volume", name, "err", err)
 	}
+	if err := s.settle(name, p, false); err != nil {
+		return 0, err
+	}
 	dir, gone := filepath.Join(s.dir, name), filepath.Join(s.dir, ".gone-"+name)
 	for _, d := range []string{dir, gone} { // the second one is left from an interrupted removal
 		n, err := DiskUse(d)

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/discovery"
@@ -604,4 +605,18 @@ func TestReleaseForOlderNodes(t *testing.T) {
 			t.Errorf("%s has other values: %+v", id, s)
 		}
 	}
+}
+
+func TestQuietLogBeginsAndFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, w := newFixture(t), httptest.NewRecorder()
+		h.server.AccessLog = func(context.Context, string, int, bool, io.Writer) error {
+			time.Sleep(20 * time.Second)
+			return model.Errorf(model.CodeUnavailable, "a node is gone")
+		}
+		h.server.Handler().ServeHTTP(w, httptest.NewRequest("GET", api.Prefix+"/access?follow=1", nil))
+		if failure := w.Result().Trailer.Get(api.FailureTrailer); !w.Flushed || w.Body.Len() > 0 || !strings.Contains(failure, "a node is gone") {
+			t.Errorf("flushed %v, %q, %q", w.Flushed, w.Body, failure)
+		}
+	})
 }

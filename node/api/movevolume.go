@@ -46,9 +46,9 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, moveTime)
 	defer cancel()
-	for _, id := range v.Members {
-		if in.Risk != "" && nodeName(snap, id) == in.To && !slices.Contains(v.InSync, id) && id != v.Primary {
-			return VolumeMoved{Volume: name, Node: in.To}, s.forceMove(ctx, v, id, in.To)
+	for n := range state.Masters(snap) { // also one that had a copy earlier, or under another id
+		if in.Risk != "" && n.Name == in.To && !slices.Contains(v.InSync, n.ID) && n.ID != v.Primary {
+			return VolumeMoved{Volume: name, Node: in.To}, s.forceMove(ctx, v, n.ID, in.To)
 		}
 	}
 	to, err := s.moveTarget(snap, v, in.To)
@@ -83,9 +83,13 @@ func (s *Server) forceMove(ctx context.Context, v *model.Volume, to, name string
 		return model.Errorf(model.CodeConflict, "volume %s cannot move to %s", v.Name, name).Because("its copy there is not complete, and the master that serves the volume reports no fault").
 			Try("wait until the copy is complete: appliance volumes")
 	}
+	if err := s.Volumes.HasCopy(ctx, v, to); err != nil {
+		return model.Errorf(model.CodeConflict, "volume %s cannot move to %s", v.Name, name).Because("no copy of it can be used there: %v", err).Try("name another master")
+	}
 	batch, err := command.NewBatch(
 		&command.MoveVolume{Name: v.Name, Epoch: v.Epoch, Primary: v.Primary, InSync: []string{v.Primary, to}, Members: v.Members},
-		&command.MoveVolume{Name: v.Name, Epoch: v.Epoch + 1, Primary: to, InSync: []string{to}, Members: v.Members, Why: "the loss of writes was accepted", At: time.Now().UTC()})
+		&command.MoveVolume{Name: v.Name, Epoch: v.Epoch + 1, Primary: to, InSync: []string{to}, Members: slices.Compact(slices.Sorted(slices.Values(append([]string{to}, v.Members...)))),
+			Why: "the loss of writes was accepted", At: time.Now().UTC()})
 	if err != nil {
 		return err
 	}

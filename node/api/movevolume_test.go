@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -22,16 +23,28 @@ type reported struct {
 
 func (r reported) Status(context.Context) map[string]model.VolumeStatus { return r.status }
 
+func (reported) HasCopy(_ context.Context, _ *model.Volume, node string) error {
+	if node != "id-mm2" {
+		return errors.New("it has none")
+	}
+	return nil
+}
+
 // An older copy is used only on request, and never in the place of a volume that works.
 func TestMoveVolumeToAnOlderCopy(t *testing.T) {
 	h := newFixture(t)
 	h.Node("mm2", "192.0.2.2", model.RoleMaster)
+	h.Node("mm3", "192.0.2.3", model.RoleMaster)
 	var nodes []command.NodeLevel
 	for n := range state.Nodes.All(h.Store.Snapshot()) {
 		nodes = append(nodes, command.NodeLevel{Node: n.ID, Level: command.Speaks})
 	}
 	h.Must(&command.RaiseLevel{Level: command.Speaks, Nodes: nodes},
-		&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}}})
+		&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm3"}}})
+	h.server.Volumes = reported{status: map[string]model.VolumeStatus{"data": {Failed: "its data is gone"}}}
+	if resp := h.call(t, http.MethodPost, "/volumes/move", `{"name": "data", "to": "mm3", "acceptRisk": "lose-writes"}`, nil); resp.StatusCode != http.StatusConflict {
+		t.Errorf("to a master without data: %d", resp.StatusCode)
+	}
 	for _, c := range []struct {
 		failed, risk string
 		want         int
@@ -46,7 +59,7 @@ func TestMoveVolumeToAnOlderCopy(t *testing.T) {
 			t.Errorf("%+v: %d", c, resp.StatusCode)
 		}
 	}
-	if v := state.Volumes.Get(h.Store.Snapshot(), "data"); v.Primary != "id-mm2" || v.Term == 0 || !slices.Equal(v.InSync, []string{"id-mm2"}) {
+	if v := state.Volumes.Get(h.Store.Snapshot(), "data"); v.Primary != "id-mm2" || v.Term == 0 || !slices.Contains(v.Members, "id-mm2") || !slices.Equal(v.InSync, []string{"id-mm2"}) {
 		t.Errorf("%+v", v)
 	}
 }

@@ -11,6 +11,24 @@ import (
 // RiskLoseLocalData accepts the loss of data that only one node has.
 const RiskLoseLocalData = "lose-local-data"
 
+// RiskLoseVolumes is RiskLoseLocalData for a node that leaves with the only complete copy of a volume.
+const RiskLoseVolumes = "lose-volumes"
+
+// mayLeave refuses if the cluster would continue without the data of a volume.
+func (s *Server) mayLeave() error {
+	snap, self := s.Store.Snapshot(), s.Cluster.Self()
+	if !slices.ContainsFunc(slices.Collect(state.Masters(snap)), func(n *model.Node) bool { return n.ID != self }) {
+		return nil // it ends with its last master
+	}
+	only := onlyCopies(snap, self, s.Cluster.Alive)
+	if len(only) == 0 {
+		return nil
+	}
+	return model.Errorf(model.CodeDenied, "only this machine has the latest data of volume %s", strings.Join(only, ", ")).
+		Because("it is local, or the other masters are away or still copying it").
+		Try("wait until another master has a complete copy: appliance volumes; or give the data up: appliance leave --accept-risk=%s", RiskLoseVolumes)
+}
+
 // mayRemove refuses to remove a node that is alive or that the cluster needs.
 func (s *Server) mayRemove(n *model.Node, risk string) error {
 	switch {
@@ -26,7 +44,7 @@ func (s *Server) mayRemove(n *model.Node, risk string) error {
 	if err := s.majorityWithout(n); err != nil {
 		return err
 	}
-	if only := onlyCopies(s.Store.Snapshot(), n.ID); len(only) > 0 && risk != RiskLoseLocalData {
+	if only := onlyCopies(s.Store.Snapshot(), n.ID, func(string) bool { return true }); len(only) > 0 && risk != RiskLoseLocalData {
 		return model.Errorf(model.CodeDenied, "only node %s has the latest data of volume %s", n.Name, strings.Join(only, ", ")).
 			Because("a removed node cannot come back with its data").
 			Try("start it again; or, if it is lost for ever: appliance nodes rm %s --accept-risk=%s", n.Name, RiskLoseLocalData)
@@ -59,10 +77,10 @@ func (s *Server) majorityWithout(n *model.Node) error {
 }
 
 // onlyCopies returns the volumes whose newest data is on one node only.
-func onlyCopies(snap *state.Snapshot, node string) (names []string) {
+func onlyCopies(snap *state.Snapshot, node string, counts func(node string) bool) (names []string) {
 	another := func(id string) bool {
 		n := state.Nodes.Get(snap, id)
-		return id != node && n != nil && n.Status != model.NodeLeft
+		return id != node && n != nil && n.Status != model.NodeLeft && counts(id)
 	}
 	for v := range state.Volumes.All(snap) {
 		if (v.Primary == node || slices.Contains(v.InSync, node)) && !another(v.Primary) && !slices.ContainsFunc(v.InSync, another) {

@@ -75,3 +75,31 @@ func onlyCopy(h *fixture) {
 	h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-ms2", InSync: []string{"id-ms2"}}})
 	down(h, "ms2")
 }
+
+func TestLeaveWithTheOnlyCopy(t *testing.T) {
+	for name, c := range map[string]struct {
+		masters, inSync []string
+		body            string
+		leaves          bool
+	}{
+		"the last master":         {nil, nil, `{}`, true},
+		"another is copying":      {[]string{"mm2"}, nil, `{}`, false},
+		"nor does it drain":       {[]string{"mm2"}, nil, `{"drain": true}`, false},
+		"the loss is accepted":    {[]string{"mm2"}, nil, `{"loseVolumes": true}`, true},
+		"another has it":          {[]string{"mm2"}, []string{"id-mm2"}, `{}`, true},
+		"that one does not reply": {[]string{"mm3"}, []string{"id-mm3"}, `{}`, false},
+	} {
+		h := newFixture(t)
+		h.server.Cluster = electorate{away: "id-mm3"}
+		for _, m := range c.masters {
+			h.Node(m, "192.0.2.9", model.RoleMaster)
+		}
+		h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: append(c.inSync, "id-mm1")}})
+		var answer api.Failure
+		h.call(t, "POST", "/leave", c.body, &answer)
+		n := state.Nodes.Get(h.Store.Snapshot(), "id-mm1")
+		if n.Drain || (n.Status == model.NodeLeft) != c.leaves || !c.leaves && !strings.Contains(answer.Error.Error(), api.RiskLoseVolumes) {
+			t.Errorf("%s: %s, %v", name, n.Status, answer.Error)
+		}
+	}
+}

@@ -284,7 +284,8 @@ var statusOf = map[model.Code]int{
 // Refuse answers a request with err.
 func Refuse(w http.ResponseWriter, err error) { fail(w, err) }
 
-func fail(w http.ResponseWriter, err error) {
+// explained returns an error as clients get it.
+func explained(err error) *model.Error {
 	var e *model.Error
 	if !errors.As(err, &e) {
 		e = model.Errorf(model.CodeInternal, "%v", err)
@@ -293,6 +294,11 @@ func fail(w http.ResponseWriter, err error) {
 				Try("a majority of the masters must answer; see which ones do: appliance status")
 		}
 	}
+	return e
+}
+
+func fail(w http.ResponseWriter, err error) {
+	e := explained(err)
 	status := statusOf[e.Code]
 	if status == 0 {
 		status = http.StatusInternalServerError // a code that only a newer leader knows

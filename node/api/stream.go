@@ -3,13 +3,16 @@ package api
 import (
 	"context"
 	"encoding/json"
+	"io"
 	"net/http"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"appliance/node/shell"
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 	"appliance/raft/state"
 	"appliance/raft/wire"
 )
@@ -97,7 +100,7 @@ func (s *Server) logs(w http.ResponseWriter, r *http.Request) error {
 	}
 	tail, _ := strconv.Atoi(q.Get("tail"))
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-	return s.Cluster.Logs(r.Context(), t, stream, q.Has("follow"), tail, wire.Flushing(w))
+	return streamed(w, r, func(to io.Writer) error { return s.Cluster.Logs(r.Context(), t, stream, q.Has("follow"), tail, to) })
 }
 
 // accessLog needs the right to read the app, or all apps.
@@ -112,7 +115,46 @@ func (s *Server) accessLog(w http.ResponseWriter, r *http.Request) error {
 	}
 	tail, _ := strconv.Atoi(q.Get("tail"))
 	w.Header().Set("Content-Type", "application/x-ndjson")
-	return s.AccessLog(r.Context(), app, tail, q.Has("follow"), wire.Flushing(w))
+	return streamed(w, r, func(to io.Writer) error { return s.AccessLog(r.Context(), app, tail, q.Has("follow"), to) })
+}
+
+// FailureTrailer has the Failure of an answer that had begun, as JSON.
+const FailureTrailer = "Appliance-Failure"
+
+// streamed answers with what write writes. If that is nothing for a while, it sends the head: clients would take the
+// node for dead. An error after that is sent in FailureTrailer.
+func streamed(w http.ResponseWriter, r *http.Request, write func(io.Writer) error) error {
+	out := &begun{to: wire.Flushing(w)}
+	ctx, stop := context.WithCancel(r.Context())
+	var head sync.WaitGroup
+	head.Go(func() {
+		if sleep.For(ctx, keepAlive) == nil {
+			_, _ = out.Write(nil) // fails if the client is gone
+		}
+	})
+	err := write(out)
+	stop()
+	head.Wait()
+	if err == nil || !out.yes {
+		return err
+	}
+	text, _ := json.Marshal(Failure{Error: explained(err)})
+	w.Header().Set(http.TrailerPrefix+FailureTrailer, string(text))
+	return nil
+}
+
+// begun notes whether it was written to. Safe for concurrent use.
+type begun struct {
+	mu  sync.Mutex
+	to  io.Writer
+	yes bool
+}
+
+func (b *begun) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.yes = true
+	return b.to.Write(p)
 }
 
 // exec needs the permission to deploy: whoever has that can read the same secrets and change the same data anyway.

@@ -207,6 +207,8 @@ type NodeRequest struct {
 type LeaveRequest struct {
 	// Drain only moves the instances of the node elsewhere.
 	Drain bool `json:"drain,omitempty"`
+	// LoseVolumes accepts the loss of those that only this node has.
+	LoseVolumes bool `json:"loseVolumes,omitempty"`
 }
 
 // Accepted is the answer to every change that starts a deployment.

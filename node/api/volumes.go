@@ -17,6 +17,8 @@ type Volumes interface {
 	Create(ctx context.Context, v model.Volume) error
 	// Clone makes the volume to from what from has at one moment. Only masters can.
 	Clone(ctx context.Context, from, to string, replace bool) error
+	// HasCopy returns an error unless a master answers and has data of a volume, which may be outdated.
+	HasCopy(ctx context.Context, vol *model.Volume, node string) error
 	// Status returns what the primaries know about their volumes, by identity.
 	Status(ctx context.Context) map[string]model.VolumeStatus
 	// Snapshot is Clone to a volume with the same settings, whose name it returns.

@@ -187,7 +187,7 @@ func checkVolumes(s *Sample, _ Previous) []Finding {
 		switch {
 		case v.Alive == 0:
 			out = append(out, Finding{Code: VolumeAway, Severity: Error, Subject: v.Name, hold: awayHold, What: "volume " + v.Name + " is not available, and apps that use it wait",
-				Why: "no master that answers has a complete copy", Fix: "start one of the masters that have one: " + strings.Join(v.Complete, ", ")})
+				Why: "no master that answers has a complete copy", Fix: v.remedies()})
 		case v.Alive == 1 && v.Possible > 1:
 			out = append(out, Finding{Code: OneCopy, Severity: Warning, Subject: v.Name, hold: copyHold, What: "volume " + v.Name + " has one copy only: it is lost with the disk of its master",
 				Why: "other masters are still copying it, or cannot", Fix: "see who has a copy: appliance volumes; see why in the logs of the masters: journalctl -u appliance"})
@@ -208,6 +208,18 @@ func checkVolumes(s *Sample, _ Previous) []Finding {
 			Fix: fix})
 	}
 	return out
+}
+
+// remedies says what to do if no complete copy can be reached.
+func (v Volume) remedies() string {
+	fix := "if its data is lost for ever: "
+	if len(v.Complete) > 0 {
+		fix = "start one of the masters that have one: " + strings.Join(v.Complete, ", ") + "; if they are lost for ever: "
+	}
+	if len(v.Behind) > 0 {
+		fix += "continue with an older copy: appliance volumes move " + v.Name + " " + v.Behind[0] + " --accept-risk=lose-writes; or "
+	}
+	return fix + "get it back: appliance backup restore REPOSITORY --volume " + v.Name + "; or stop its apps and give it up: appliance volumes rm " + v.Name
 }
 
 // some lists the first names.

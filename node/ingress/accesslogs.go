@@ -13,9 +13,11 @@ import (
 	"path/filepath"
 	"strconv"
 	"sync"
+	"time"
 
 	"appliance/lb"
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 	"appliance/raft/state"
 	"appliance/raft/wire"
 	"appliance/sched/runtime"
@@ -91,7 +93,7 @@ func (f *accessFile) Write(lines []byte) (n int, err error) {
 func (l *AccessLogs) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	tail, _ := strconv.Atoi(q.Get("tail"))
-	w.WriteHeader(http.StatusOK)
+	_ = http.NewResponseController(w).Flush() // the first line may be hours away
 	if l.local(r.Context(), accessQuery{app: q.Get("app"), tail: tail, follow: q.Has("follow")}, wire.Flushing(w)) != nil {
 		panic(http.ErrAbortHandler)
 	}
@@ -161,15 +163,17 @@ func (lw *lineWriter) flush() error {
 	return err
 }
 
+// followAgain is how long Read tries to follow a node again, which may restart. After that it fails.
+const followAgain = time.Minute
+
 // Read copies the lines of all nodes to w: those that exist in the order of their times, or with
 // follow new ones as they come. App "" means all; tail is the number of lines from the end, 0 all.
 func (l *AccessLogs) Read(ctx context.Context, app string, tail int, follow bool, w io.Writer) error {
 	q := accessQuery{app, tail, follow}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	ctx, fail := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	defer cancel()
+	defer fail(nil)
 	var sources []*bufio.Reader
 	for n := range state.Nodes.All(l.Store.Snapshot()) {
 		if !n.Ingress || n.Status != model.NodeReady || n.ID != l.Self && !l.Alive(n.ID) {
@@ -179,15 +183,25 @@ func (l *AccessLogs) Read(ctx context.Context, app string, tail int, follow bool
 		defer r.Close()
 		wg.Go(func() {
 			err := l.from(ctx, n, q, feed)
+			for failed := time.Now(); q.follow && time.Since(failed) < followAgain && sleep.For(ctx, time.Second) == nil; {
+				began := time.Now()
+				if err = l.from(ctx, n, q, feed); time.Since(began) > followAgain {
+					failed = time.Now()
+				}
+			}
 			if err != nil && ctx.Err() == nil {
 				err = model.Errorf(model.CodeUnavailable, "the access log of node %s is missing", n.Name).Because("%v", err)
 			}
 			feed.CloseWithError(err)
+			if q.follow {
+				fail(err)
+			}
 		})
 		sources = append(sources, bufio.NewReaderSize(r, 64<<10))
 	}
 	if q.follow {
-		return together(sources, w)
+		together(sources, w, fail)
+		return context.Cause(ctx)
 	}
 	out := &lineWriter{w: w, tail: q.tail}
 	return errors.Join(sorted(sources, out), out.flush())
@@ -218,31 +232,22 @@ func (l *AccessLogs) from(ctx context.Context, n *model.Node, q accessQuery, w i
 	return err
 }
 
-// together copies lines as they come.
-func together(sources []*bufio.Reader, w io.Writer) error {
+// together copies lines as they come, until all sources have ended. It calls fail if a line cannot be written.
+func together(sources []*bufio.Reader, w io.Writer, fail func(error)) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	errs := make([]error, len(sources))
-	for i, r := range sources {
+	for _, r := range sources {
 		wg.Go(func() {
-			for {
-				line, err := readLine(r)
-				if len(line) == 0 {
-					errs[i] = err
-					return
-				}
+			for line, _ := readLine(r); len(line) > 0; line, _ = readLine(r) { // who feeds it reports its errors
 				mu.Lock()
-				_, err = w.Write(line)
-				mu.Unlock()
-				if err != nil {
-					errs[i] = err
-					return
+				if _, err := w.Write(line); err != nil {
+					fail(err)
 				}
+				mu.Unlock()
 			}
 		})
 	}
 	wg.Wait()
-	return errors.Join(errs...)
 }
 
 // sorted merges lines, which begin with their time.

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/lb"
@@ -150,4 +151,25 @@ func TestFollowAccessLog(t *testing.T) {
 	if err := <-written; err != nil {
 		t.Error(err)
 	}
+}
+
+// A node that restarts is followed again. One that stays away ends the command, so that nobody takes it for quiet.
+func TestFollowANodeThatFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		calls := 0
+		l := &AccessLogs{Store: withIngress("mm2").Store, Self: "mm1", Alive: func(string) bool { return true },
+			Client: &http.Client{Transport: throughMemory(func(*http.Request) http.Handler {
+				return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+					if calls++; calls == 1 || calls == 3 {
+						fmt.Fprintln(w, calls)
+					} else {
+						w.WriteHeader(http.StatusBadGateway)
+					}
+				})
+			})}}
+		var out strings.Builder
+		if err := l.Read(t.Context(), "", 0, true, &out); model.CodeOf(err) != model.CodeUnavailable || out.String() != "1\n3\n" {
+			t.Errorf("%q, %v", &out, err)
+		}
+	})
 }

@@ -213,6 +213,12 @@ func (v *Service) position(ctx context.Context, snap *state.Snapshot, node strin
 	return at, json.NewDecoder(http.MaxBytesReader(nil, resp.Body, 1<<10)).Decode(&at)
 }
 
+// HasCopy returns an error unless a master answers and has data of a volume, which may be outdated.
+func (v *Service) HasCopy(ctx context.Context, vol *model.Volume, node string) error {
+	_, err := v.position(ctx, v.Store.Snapshot(), node, vol)
+	return err
+}
+
 // ServePosition answers position. It does not stop its copy for a master with an outdated state: one whose disk is
 // full cannot store that it was replaced, and would interrupt the next primary's copies again and again.
 func (v *Service) ServePosition(w http.ResponseWriter, r *http.Request) {

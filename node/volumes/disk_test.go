@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"appliance/nfs/server"
 	"appliance/node/config"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
@@ -247,5 +248,42 @@ func TestVolumeIsHandedOnlyToAMasterThatHasIt(t *testing.T) {
 	all["mm1"].Leave()
 	if good, alone := volume("good").Primary, volume("alone").Primary; good != "id-mm2" || alone != "id-mm1" {
 		t.Errorf("they are served by %s and %s", good, alone)
+	}
+}
+
+// The cluster was recovered with an old copy, and then the master with the latest one returns.
+func TestCopyFromBeforeARecoveryIsKept(t *testing.T) {
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	vol := model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}}
+	for _, m := range all {
+		if err := errors.Join(m.server.Recovered(1), m.server.CreateVolume("data@1", server.VolumeOptions{Mode: 0o777}),
+			os.WriteFile(filepath.Join(m.dir, "data@1", "of"), []byte(m.Node.Name), 0o600), m.server.Recovered(2)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.Must(&command.PutVolume{Volume: vol})
+	eventually(t, "copied", func() bool { return len(state.Volumes.Get(c.Store.Snapshot(), "data").InSync) == 2 })
+	for name, want := range map[string]int{"mm1": 0, "mm2": 1} {
+		if kept, _ := filepath.Glob(filepath.Join(all[name].dir, ".before-recovery-*-data@1", "of")); len(kept) != want {
+			t.Errorf("%s has kept %v", name, kept)
+		}
+	}
+}
+
+// A row still names its complete copies when all of them are lost.
+func TestLastCopyIsNotDeleted(t *testing.T) {
+	c := commandtest.New()
+	v := storage(t, c, "id-mm4", t.TempDir())
+	others := []string{"id-mm1", "id-mm2", "id-mm3"}
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: others, Members: others}})
+	if err := v.server.CreateVolume("data", server.VolumeOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	for _, lost := range []bool{true, false} {
+		v.Lost = func(string) bool { return lost }
+		if v.deleteUnwanted(t.Context(), c.Store.Snapshot()); (len(v.server.Volumes()) == 1) != lost {
+			t.Errorf("lost %v: it has %v", lost, v.server.Volumes())
+		}
 	}
 }

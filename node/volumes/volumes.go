@@ -66,6 +66,8 @@ type Config struct {
 	Holder   func() string               // node id of the VIP's holder
 	Sync     func(context.Context) error // returns when the local state is current
 	Log      *slog.Logger
+	// Generation is that of a master's log: it grows when the cluster is recovered from the loss of most masters.
+	Generation uint64
 }
 
 // diskOf returns a directory on the disk with a node's volumes, which may be one of their own.
@@ -89,6 +91,9 @@ func Open(c Config) (*Service, error) {
 			return command.ClusterLevel(c.Store.Snapshot()) >= command.LevelVolumeDelegations
 		}})
 	if err != nil {
+		return nil, err
+	}
+	if err := v.server.Recovered(c.Generation); err != nil {
 		return nil, err
 	}
 	if err := os.Remove(v.socket()); err != nil && !os.IsNotExist(err) {
@@ -286,7 +291,8 @@ func (v *Service) deleteRemoved(ctx context.Context, snap *state.Snapshot) (done
 func (v *Service) deleteUnwanted(ctx context.Context, snap *state.Snapshot) {
 	unwanted := func(snap *state.Snapshot, id string) bool {
 		vol := identified(snap, id)
-		return vol != nil && len(vol.Members) > 1 && len(vol.InSync) >= len(vol.Members) && !slices.Contains(slices.Concat(vol.Members, vol.InSync), v.Node.ID)
+		return vol != nil && len(vol.Members) > 1 && len(vol.InSync) >= len(vol.Members) && !slices.Contains(slices.Concat(vol.Members, vol.InSync), v.Node.ID) &&
+			!slices.ContainsFunc(vol.InSync, v.Lost) // the row does not change when all of them are lost
 	}
 	for _, id := range v.server.Volumes() {
 		if !unwanted(snap, id) || !v.sync(ctx) || !unwanted(v.Store.Snapshot(), id) {
