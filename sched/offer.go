@@ -140,7 +140,7 @@ func pendingOf(s *state.Snapshot, t *model.Task, key string) *Pending {
 
 // mount adds the volumes that do not exist yet, or still have another writer.
 func (p *Pending) mount(s *state.Snapshot, held func() map[string][]model.Claim) {
-	claims := p.Task.Claims(p.Spec, command.Ran(s, p.App.ID, p.Task.Release))
+	claims := command.ClaimsOf(s, p.Task, p.Spec, command.Ran(s, p.App.ID, p.Task.Release))
 	for _, c := range claims {
 		v := state.Volumes.Get(s, c.Volume)
 		if v != nil && p.Held == "" { // it may be younger than the release

@@ -243,7 +243,8 @@ func (a *Agent) claims(t *model.Task, spec *model.AppSpec) []model.Claim {
 	if len(spec.Volumes) == 0 {
 		return nil
 	}
-	return t.Claims(spec, command.Ran(a.cfg.Store.Snapshot(), t.App, t.Release))
+	snap := a.cfg.Store.Snapshot()
+	return command.ClaimsOf(snap, t, spec, command.Ran(snap, t.App, t.Release))
 }
 
 // endUnknown ends tasks that run here and are not in the state, if the state is

@@ -12,6 +12,21 @@ func Claims(s *state.Snapshot, t *model.Task) []model.Claim {
 	return new(claimer).claims(s, t)
 }
 
+// LevelJobsShare is the protocol level from which an app that runs once, and mounts a volume as shared, may write to it
+// beside its one writer. That one stays the only instance of its app, and is fenced as before.
+const LevelJobsShare = 7
+
+// ClaimsOf is Task.Claims with the rules of the cluster's protocol level.
+func ClaimsOf(s *state.Snapshot, t *model.Task, spec *model.AppSpec, instances int) []model.Claim {
+	claims := t.Claims(spec, instances)
+	if spec.Once && spec.DeclaresShared() && ClusterLevel(s) >= LevelJobsShare {
+		for i := range claims {
+			claims[i].Job = !claims[i].OneWriter
+		}
+	}
+	return claims
+}
+
 // Holders returns the claims of all live tasks on reachable nodes, by volume.
 func Holders(s *state.Snapshot) map[string][]model.Claim {
 	held, c := map[string][]model.Claim{}, new(claimer)
@@ -63,7 +78,7 @@ func (c *claimer) claims(s *state.Snapshot, t *model.Task) []model.Claim {
 	if c.spec == nil {
 		return nil
 	}
-	return t.Claims(c.spec, c.instances)
+	return ClaimsOf(s, t, c.spec, c.instances)
 }
 
 // Ran returns how many instances a release has, or had before it was stopped or replaced: that number decides whether
@@ -120,7 +135,7 @@ func checkWriters(s *state.Snapshot, app *model.App, rel *model.Release, instanc
 	if name := singleWriterVolume(s, app, rel, instances); instances > 1 && name != "" {
 		return tooManyWriters(name, instances)
 	}
-	claims := (&model.Task{App: spec.ID}).Claims(spec, instances)
+	claims := ClaimsOf(s, &model.Task{App: spec.ID}, spec, instances)
 	for _, c := range claims {
 		if v := state.Volumes.Get(s, c.Volume); c.Local && v != nil && !v.Local {
 			return model.Errorf(model.CodeConflict, "volume %s exists already, and masters serve it", c.Volume).Because("local: true counts when a volume is created").

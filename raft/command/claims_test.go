@@ -217,3 +217,34 @@ func TestPlaceHoldsBackASecondWriter(t *testing.T) {
 		t.Errorf("after the first one has ended: %s", why)
 	}
 }
+
+func TestAJobWritesBesideTheOneWriter(t *testing.T) {
+	for _, c := range []struct {
+		level        int
+		shared, want bool
+	}{{LevelJobsShare, true, true}, {LevelJobsShare, false, false}, {LevelJobsShare - 1, true, false}} {
+		s := newCluster(t, c.level)
+		if err := s.deploy("/test/db", 1, true, model.VolumeMount{Name: "v"}); err != nil {
+			t.Fatal(err)
+		}
+		job := model.AppSpec{ID: "/test/job", Image: "i", Instances: 1, Explicit: true, Once: true, Volumes: []model.VolumeMount{{Name: "v", Path: "/v", Shared: c.shared}}}
+		if err := s.apply(&CreateRelease{Release: model.Release{App: job.ID, Spec: job}, Instances: 1, Deployment: model.Deployment{ID: "job"}}).Err; (err == nil) != c.want {
+			t.Fatalf("%+v: %v", c, err)
+		}
+		if !c.want {
+			continue
+		}
+		s.must(&CreateTasks{Tasks: []model.Task{{ID: "a", App: "/test/db", Release: 1, Env: "test"}, {ID: "b", App: "/test/db", Release: 1, Env: "test"}, {ID: "j", App: job.ID, Release: 1, Env: "test"}}})
+		var placed Placed
+		res := s.apply(&Place{Placements: []model.Placement{{Task: "a", Node: "n1"}, {Task: "j", Node: "n2"}, {Task: "b", Node: "n2"}}})
+		if err := res.Decode(&placed); err != nil || len(placed.Refused) != 1 || placed.Refused["b"] == "" {
+			t.Errorf("refused %v: %v", placed.Refused, err)
+		}
+		if err := s.deploy("/test/db", 1, true, model.VolumeMount{Name: "v"}); err != nil {
+			t.Errorf("the writer's next release: %v", err)
+		}
+		if s.scale("/test/db", 2) == nil || s.deploy("/test/other", 1, true, model.VolumeMount{Name: "v", Shared: true}) == nil {
+			t.Error("a second writer that is no job")
+		}
+	}
+}

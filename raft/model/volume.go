@@ -87,6 +87,7 @@ type Claim struct {
 	ReadOnly  bool
 	OneWriter bool
 	Local     bool // see VolumeMount
+	Job       bool // of an app that runs once and shares the volume; see command.ClaimsOf
 	declared  bool // see AppSpec.DeclaresShared
 }
 
@@ -105,8 +106,11 @@ func (t *Task) Claims(spec *AppSpec, instances int) []Claim {
 }
 
 // Excludes reports whether two tasks may not have these claims at the same time.
-// Different apps may, if neither declares which volumes are shared.
+// Different apps may, if neither declares which volumes are shared, or if one is a job.
 func (c Claim) Excludes(o Claim) bool {
+	if c.App != o.App && (c.Job || o.Job) {
+		return false
+	}
 	alone := func(a, b Claim) bool { return a.OneWriter && (a.declared || a.App == b.App) }
 	return c.Volume == o.Volume && !c.ReadOnly && !o.ReadOnly && (alone(c, o) || alone(o, c))
 }
