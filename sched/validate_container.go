@@ -109,6 +109,7 @@ func validateTmpfs(f *faults, spec *model.AppSpec) {
 		at := fmt.Sprintf("/container/tmpfs(%d)", i)
 		f.check(absolute(m.Path) && m.Path != "/", at+"/path", "%q must be a clean absolute path below /", m.Path)
 		f.check(m.Size >= 0 && m.Size <= maxMiB, at+"/size", "is %d MiB, at most %d are allowed", m.Size, maxMiB)
+		f.check(m.Mode <= 0o7777, at+"/mode", "%#o has more than permissions; use a value such as 01777", m.Mode)
 		unique(f, paths, m.Path, at+"/path", "path %s is used twice")
 	}
 	f.check(len(tmpfs) <= maxContainerItems, "/container/tmpfs", "are more than %d", maxContainerItems)

@@ -47,7 +47,7 @@ func (c *container) textMounts() ([]mount, error) {
 			return nil, err
 		}
 		path := filepath.Join(dir, strconv.Itoa(i))
-		if err := writeOwned(path, []byte(f.Content), uid, cmp.Or(os.FileMode(f.Mode), 0o444)); err != nil {
+		if err := writeOwned(path, []byte(f.Content), f, uid, 0o444); err != nil {
 			return nil, fmt.Errorf("write the app's file %s: %w", f.Path, err)
 		}
 		out = append(out, readOnly(f.Path, path))
@@ -70,7 +70,7 @@ func addOptions(c *runtime.ContainerSpec, o *model.ContainerOptions) {
 	}
 	slices.SortFunc(c.Ulimits, func(a, b runtime.Ulimit) int { return cmp.Compare(a.Name, b.Name) })
 	for _, t := range o.Tmpfs {
-		c.Tmpfs = append(c.Tmpfs, runtime.Tmpfs{Path: t.Path, Bytes: int64(t.Size) << 20})
+		c.Tmpfs = append(c.Tmpfs, runtime.Tmpfs{Path: t.Path, Bytes: int64(t.Size) << 20, Mode: t.Mode})
 	}
 	for name, ip := range o.Hosts {
 		c.ExtraHosts = append(c.ExtraHosts, runtime.HostEntry{IP: ip, Names: []string{name}})

@@ -70,13 +70,42 @@ func TestFilesOfTheAppFile(t *testing.T) {
 	}
 }
 
+func TestFilesHaveTheirOwners(t *testing.T) {
+	cfg := Config{Dir: t.TempDir(), SecretDir: needs.Disk(t, "1m"), Secrets: func(context.Context, string) (map[string][]byte, error) {
+		return map[string][]byte{"key": []byte("s3cret")}, nil
+	}}
+	c := &container{cfg: cfg, task: model.Task{ID: "test_web.abc"}, spec: model.AppSpec{User: "1234", Container: &model.ContainerOptions{Files: []model.ContainerFile{
+		{Secret: "key", Path: "/key", UID: new(uint32(999))},
+		{Content: "text", Path: "/text", UID: new(uint32(0)), GID: new(uint32(70))},
+	}}}}
+	secrets, err := c.secretMounts(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	spec, err := c.complete(secrets)
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := map[string][2]uint32{}
+	for _, m := range spec.Mounts {
+		var st unix.Stat_t
+		if err := unix.Stat(m.Source, &st); err != nil {
+			t.Fatal(err)
+		}
+		got[m.Destination] = [2]uint32{st.Uid, st.Gid}
+	}
+	if got["/key"] != [2]uint32{999, 0} || got["/text"] != [2]uint32{0, 70} {
+		t.Errorf("owners: %v", got)
+	}
+}
+
 func TestOptionsReachTheEngine(t *testing.T) {
 	o := &model.ContainerOptions{ReadOnly: true, StopSignal: "SIGINT", CapAdd: []string{"cap_net_admin"}, CapDrop: []string{"all"}, Pids: 7, ShmSize: 2,
 		Ulimits: map[string]model.Ulimit{"nproc": {Soft: 1, Hard: 2}, "core": {Soft: 0, Hard: -1}}, Sysctls: map[string]string{"net.core.somaxconn": "9"},
-		Tmpfs: []model.Tmpfs{{Path: "/a", Size: 1}}, Hosts: map[string]string{"b": model.HostGateway, "a": "10.0.0.1"}}
+		Tmpfs: []model.Tmpfs{{Path: "/a", Size: 1, Mode: 0o1777}}, Hosts: map[string]string{"b": model.HostGateway, "a": "10.0.0.1"}}
 	got := containerSpec(Config{}, model.Task{}, model.AppSpec{Container: o}, nil)
 	want := runtime.ContainerSpec{ReadOnlyRootFS: true, StopSignal: syscall.SIGINT, CapAdd: []string{"NET_ADMIN"}, CapDrop: []string{"ALL"},
-		Resources: runtime.Resources{Pids: 7}, ShmBytes: 2 << 20, Sysctls: o.Sysctls, Tmpfs: []runtime.Tmpfs{{Path: "/a", Bytes: 1 << 20}},
+		Resources: runtime.Resources{Pids: 7}, ShmBytes: 2 << 20, Sysctls: o.Sysctls, Tmpfs: []runtime.Tmpfs{{Path: "/a", Bytes: 1 << 20, Mode: 0o1777}},
 		Ulimits:    []runtime.Ulimit{{Name: "core", Hard: -1}, {Name: "nproc", Soft: 1, Hard: 2}},
 		ExtraHosts: []runtime.HostEntry{{IP: "10.0.0.1", Names: []string{"a"}}, {IP: runtime.HostGateway, Names: []string{"b"}}}}
 	got.ID, got.Image, got.Env, got.Hostname, got.Labels, got.LogDir, got.Network = "", "", nil, "", nil, "", ""

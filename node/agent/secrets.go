@@ -107,8 +107,8 @@ func writeSecrets(root, dir string, spec model.AppSpec, values map[string][]byte
 	}
 	var env bytes.Buffer
 	uid, mode := owner(spec.User)
-	write := func(name string, value []byte, mode os.FileMode) error {
-		return writeOwned(filepath.Join(dir, name), value, uid, mode)
+	write := func(name string, value []byte, f model.ContainerFile) error {
+		return writeOwned(filepath.Join(dir, name), value, f, uid, mode)
 	}
 	for variable, name := range spec.Secrets {
 		value, ok := values[name]
@@ -116,11 +116,11 @@ func writeSecrets(root, dir string, spec model.AppSpec, values map[string][]byte
 			return fmt.Errorf("the master did not send %s", name)
 		}
 		fmt.Fprintf(&env, "%s=%s\x00", variable, value)
-		if err := write(filepath.Base(name), value, mode); err != nil {
+		if err := write(filepath.Base(name), value, model.ContainerFile{}); err != nil {
 			return err
 		}
 	}
-	if err := errors.Join(os.Mkdir(filepath.Join(dir, secretFiles), 0o755), write(secretsEnv, env.Bytes(), mode)); err != nil {
+	if err := errors.Join(os.Mkdir(filepath.Join(dir, secretFiles), 0o755), write(secretsEnv, env.Bytes(), model.ContainerFile{})); err != nil {
 		return err
 	}
 	for i, f := range spec.ContainerOptions().Files {
@@ -136,27 +136,33 @@ func writeSecrets(root, dir string, spec model.AppSpec, values map[string][]byte
 				return fmt.Errorf("the master did not send %s", f.Secret)
 			}
 		}
-		if err := write(name, value, cmp.Or(os.FileMode(f.Mode), mode)); err != nil {
+		if err := write(name, value, f); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// writeOwned replaces a file.
-func writeOwned(path string, value []byte, uid int, mode os.FileMode) error {
+// writeOwned replaces a file. uid and mode count where f has none.
+func writeOwned(path string, value []byte, f model.ContainerFile, uid int, mode os.FileMode) error {
+	gid, mode := -1, cmp.Or(os.FileMode(f.Mode), mode)
+	if f.UID != nil {
+		uid = int(*f.UID)
+	}
+	if f.GID != nil {
+		gid = int(*f.GID)
+	}
 	if err := os.WriteFile(path, value, mode); err != nil {
 		return err
 	}
-	return errors.Join(os.Chmod(path, mode), os.Chown(path, uid, -1))
+	return errors.Join(os.Chmod(path, mode), os.Chown(path, uid, gid))
 }
 
 // owner returns the owner and mode of the files: only the container's user may
 // read them if its number is known. A user's name has its number in the image
 // only; then every user of the container may read them.
 func owner(user string) (uid int, mode os.FileMode) {
-	first, _, _ := strings.Cut(user, ":")
-	if n, err := strconv.ParseUint(first, 10, 31); err == nil {
+	if n, _, ok := model.UserIDs(user); ok {
 		return int(n), 0o400
 	}
 	return 0, 0o444

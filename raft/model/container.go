@@ -32,18 +32,21 @@ type Ulimit struct {
 	Hard int64 `json:"hard"` // up to which the program may raise the soft limit
 }
 
-// Tmpfs is a directory in memory, which counts for the instance's memory. It begins with the image's files.
+// Tmpfs is a directory in memory, which counts for the instance's memory. It begins empty.
 type Tmpfs struct {
-	Path string `json:"path"`           // in the container
-	Size int    `json:"size,omitempty"` // MiB; 0: no limit of its own
+	Path string `json:"path"`                     // in the container
+	Size int    `json:"size,omitempty"`           // MiB; 0: no limit of its own
+	Mode uint32 `json:"mode,omitempty" level:"7"` // permission bits, such as 01777; default: those of the image's directory, 01777 if it has none
 }
 
 // ContainerFile is a file that the container can read: a secret or a text.
 type ContainerFile struct {
-	Path    string `json:"path,omitempty"`    // default for a secret: /run/secrets/NAME
-	Secret  string `json:"secret,omitempty"`  // name of a secret; excludes content
-	Content string `json:"content,omitempty"` // stored in the release, for all who may read that
-	Mode    uint32 `json:"mode,omitempty"`    // permission bits; default: 0444, for a secret 0400 if the user is a number
+	Path    string  `json:"path,omitempty"`          // default for a secret: /run/secrets/NAME
+	Secret  string  `json:"secret,omitempty"`        // name of a secret; excludes content
+	Content string  `json:"content,omitempty"`       // stored in the release, for all who may read that
+	Mode    uint32  `json:"mode,omitempty"`          // permission bits; default: 0444, for a secret 0400 if the user is a number
+	UID     *uint32 `json:"uid,omitempty" level:"7"` // of the owner; default: the user if that is a number, else 0
+	GID     *uint32 `json:"gid,omitempty" level:"7"` // of the group; default 0
 }
 
 // SecretsPath is the directory of the secrets inside a container.
@@ -117,4 +120,18 @@ func inRange(n, from int) int {
 		return 0
 	}
 	return n
+}
+
+// UserIDs returns the numbers in a user such as "999:999". ok is false if it has a name, whose number only the image
+// knows, or is empty. gid is 0 unless it is a number, too.
+func UserIDs(user string) (uid, gid uint32, ok bool) {
+	first, second, _ := strings.Cut(user, ":")
+	u, err := strconv.ParseUint(first, 10, 31)
+	if err != nil {
+		return 0, 0, false
+	}
+	if g, err := strconv.ParseUint(second, 10, 31); err == nil {
+		gid = uint32(g)
+	}
+	return uint32(u), gid, true
 }

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"fmt"
 	"io"
 	"syscall"
 	"time"
@@ -101,6 +102,18 @@ type Mount struct {
 type Tmpfs struct {
 	Path  string `json:"path"`
 	Bytes int64  `json:"bytes,omitempty"` // 0: no limit but the container's
+	Mode  uint32 `json:"mode,omitempty"`  // 0: that of the image's directory, 01777 if there is none
+}
+
+// Options returns the mount options for its size and mode.
+func (m Tmpfs) Options() (out []string) {
+	if m.Bytes > 0 {
+		out = append(out, fmt.Sprintf("size=%d", m.Bytes))
+	}
+	if m.Mode != 0 {
+		out = append(out, fmt.Sprintf("mode=%o", m.Mode))
+	}
+	return out
 }
 
 // Ulimit is a limit of setrlimit(2) with Docker's name, such as "nofile". -1 is

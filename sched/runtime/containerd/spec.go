@@ -96,10 +96,7 @@ func networkOpts(spec runtime.ContainerSpec, netns string) []oci.SpecOpts {
 func (r *Runtime) mounts(spec runtime.ContainerSpec) ([]specs.Mount, error) {
 	var out []specs.Mount
 	for _, m := range spec.Tmpfs {
-		options := []string{"nosuid", "nodev", "noexec"}
-		if m.Bytes > 0 {
-			options = append(options, fmt.Sprintf("size=%d", m.Bytes))
-		}
+		options := append([]string{"nosuid", "nodev", "noexec"}, m.Options()...)
 		out = append(out, specs.Mount{Type: "tmpfs", Source: "tmpfs", Destination: m.Path, Options: options})
 	}
 	files, err := r.writeFiles(spec)

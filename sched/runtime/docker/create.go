@@ -121,10 +121,7 @@ func (r *Runtime) translate(spec runtime.ContainerSpec) (*container.Config, *con
 		host.Ulimits = append(host.Ulimits, &container.Ulimit{Name: l.Name, Soft: l.Soft, Hard: l.Hard})
 	}
 	for _, m := range spec.Tmpfs {
-		host.Tmpfs[m.Path] = "" // the engine's defaults: nothing can be executed
-		if m.Bytes > 0 {
-			host.Tmpfs[m.Path] = fmt.Sprintf("size=%d", m.Bytes)
-		}
+		host.Tmpfs[m.Path] = strings.Join(m.Options(), ",") // with the engine's defaults: nothing can be executed
 	}
 	for _, h := range spec.ExtraHosts {
 		for _, name := range h.Names {

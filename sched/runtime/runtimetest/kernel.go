@@ -118,7 +118,7 @@ func testOptions(t *testing.T, s *suite) {
 	spec.CapDrop, spec.CapAdd = []string{"ALL"}, []string{"NET_BIND_SERVICE", "SYS_NICE"}
 	spec.Ulimits = []runtime.Ulimit{{Name: "memlock", Soft: 1000, Hard: 2000}, {Name: "core", Soft: 0, Hard: -1}}
 	spec.Sysctls = map[string]string{"net.ipv4.ip_default_ttl": "77", "kernel.msgmax": "8000"}
-	spec.Tmpfs = []runtime.Tmpfs{{Path: "/scratch", Bytes: 1 << 20}}
+	spec.Tmpfs = []runtime.Tmpfs{{Path: "/scratch", Bytes: 1 << 20, Mode: 0o1773}}
 	spec.ExtraHosts = []runtime.HostEntry{{IP: "10.0.0.9", Names: []string{"db"}}, {IP: runtime.HostGateway, Names: []string{"host.docker.internal"}}}
 	id := s.start(t, spec)
 	if code, _, _ := s.exec(t, id, "write", "/tmp/x", "x"); code == 0 {
@@ -139,6 +139,7 @@ func testOptions(t *testing.T, s *suite) {
 		{"/proc/sys/net/ipv4/ip_unprivileged_port_start", "0\n"},
 		{"/proc/mounts", "size=16384k"}, // /dev/shm
 		{"/proc/mounts", "size=1024k"},  // /scratch
+		{"/proc/mounts", "mode=1773"},
 		{"/etc/hosts", "10.0.0.9\tdb\n"},
 		{"/etc/hosts", ".1\thost.docker.internal\n"},
 	} {
