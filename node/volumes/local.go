@@ -40,7 +40,10 @@ func (v *Service) makeLocal(vol *model.Volume) (string, error) {
 	}
 	err := os.Mkdir(dir, 0o777)
 	if err == nil { // like the root of a shared volume: the app has any user
-		err = errors.Join(os.Chmod(dir, 0o777), durable.SyncDir(filepath.Dir(dir)))
+		if uid, gid := firstOwner(v.Store.Snapshot(), vol.Name); uid != 0 {
+			err = os.Chown(dir, int(uid), int(gid))
+		}
+		err = errors.Join(err, os.Chmod(dir, 0o777), durable.SyncDir(filepath.Dir(dir)))
 	}
 	if err != nil && !os.IsExist(err) {
 		return "", err

@@ -383,10 +383,29 @@ func (v *Service) sweep(ctx context.Context) {
 // Ensure creates a volume if it does not exist. The leader calls it for the
 // scheduler.
 func (v *Service) Ensure(ctx context.Context, name, env string) error {
-	if state.Volumes.Get(v.Store.Snapshot(), name) != nil {
+	snap := v.Store.Snapshot()
+	if state.Volumes.Get(snap, name) != nil {
 		return nil
 	}
-	return v.Create(ctx, model.Volume{Name: name, Env: env})
+	vol := model.Volume{Name: name, Env: env}
+	if command.ClusterLevel(snap) >= command.LevelVolumeCopies { // owners came with copies
+		vol.UID, vol.GID = firstOwner(snap, name)
+	}
+	return v.Create(ctx, vol)
+}
+
+// firstOwner returns the owner of a new volume: the user of a task that will write to it, if that is a number, else
+// root. Everybody may write there, but programs such as initdb also change the directory's mode.
+func firstOwner(snap *state.Snapshot, volume string) (uid, gid uint32) {
+	for t := range state.Tasks.All(snap) {
+		if !t.Live() || !slices.ContainsFunc(command.Claims(snap, t), func(c model.Claim) bool { return c.Volume == volume && !c.ReadOnly }) {
+			continue
+		}
+		if uid, gid, _ = model.UserIDs(state.Releases.Get(snap, model.ReleaseKey(t.App, t.Release)).Spec.User); uid != 0 {
+			return uid, gid
+		}
+	}
+	return 0, 0
 }
 
 // Create creates a volume with these settings, and chooses its place. If it

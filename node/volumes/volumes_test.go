@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 
 	"appliance/nfs/mount"
@@ -19,6 +20,7 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
+	"appliance/raft/needs"
 	"appliance/raft/state"
 )
 
@@ -385,5 +387,33 @@ func TestClonedVolume(t *testing.T) {
 	}
 	if a := state.Volumes.Get(c.Store.Snapshot(), "a"); a.Identity() == "a@1" || a.Env != "test" {
 		t.Errorf("after the restore: %+v", a)
+	}
+}
+
+// initdb changes the mode of its directory, which only the owner may.
+func TestNewVolumeBelongsToItsWriter(t *testing.T) {
+	c := commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}})
+	c.Must(&command.RegisterNode{Node: model.Node{ID: "id-mm1", Name: "mm1", Role: model.RoleMaster, Status: model.NodeReady, Level: command.Speaks}})
+	c.Must(&command.RegisterNode{Node: model.Node{ID: "id-ms1", Name: "ms1", Role: model.RoleAgent, Status: model.NodeReady, Level: command.Speaks}})
+	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, User: "999:998", Volumes: []model.VolumeMount{
+		{Name: "data", Path: "/data"}, {Name: "read", Path: "/read", ReadOnly: true}, {Name: "local", Path: "/local", Local: true}}})
+	c.Run("db.1", "/test/db", "ms1")
+	v := storage(t, c, "id-ms1", t.TempDir())
+	v.Node.Data, v.Alive = t.TempDir(), func(string) bool { return true }
+	v.Leader, v.Holder = func() string { return "" }, func() string { return "" }
+	for name, want := range map[string][2]uint32{"data": {999, 998}, "read": {}} {
+		if err := v.Ensure(t.Context(), name, "test"); err != nil {
+			t.Fatal(err)
+		}
+		if vol := state.Volumes.Get(c.Store.Snapshot(), name); [2]uint32{vol.UID, vol.GID} != want {
+			t.Errorf("%s belongs to %d:%d", name, vol.UID, vol.GID)
+		}
+	}
+	needs.Root(t)
+	dir, err := v.Mount(t.Context(), "local")
+	var st syscall.Stat_t
+	if err = errors.Join(err, syscall.Stat(dir, &st)); err != nil || st.Uid != 999 || st.Gid != 998 {
+		t.Errorf("the local one belongs to %d:%d: %v", st.Uid, st.Gid, err)
 	}
 }
