@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net/http"
 	"reflect"
+	"slices"
 	"strings"
 
 	"appliance/raft/command"
@@ -77,7 +78,7 @@ func (c *call) prepare(doc map[string]any, id string, replace bool) (*change, er
 			return nil, err
 		}
 	}
-	c.warn(id, read.Warnings)
+	c.warn(id, append(sizeWarnings(merged), read.Warnings...))
 	ch.spec = spec
 	if c.Admit != nil && !ch.scale {
 		ctx, cancel := context.WithTimeout(c.r.Context(), writeTimeout)
@@ -141,10 +142,22 @@ func keepUnchanged(spec, old *model.AppSpec) {
 	if len(faults) > 0 {
 		return // it was not created by this API, and has something that this API refuses
 	}
-	to, from, was := reflect.ValueOf(spec).Elem(), reflect.ValueOf(base).Elem(), reflect.ValueOf(old).Elem()
+	options := *spec.ContainerOptions()
+	keepFields(&options, base.ContainerOptions(), old.ContainerOptions())
+	keepFields(spec, base, old, "Instances", "Marathon")
+	if spec.Container != old.Container {
+		spec.Container = &options
+		if reflect.ValueOf(options).IsZero() {
+			spec.Container = nil
+		}
+	}
+}
+
+// keepFields gives the fields of a struct that are as in base the values of old.
+func keepFields[T any](next, base, old *T, except ...string) {
+	to, from, was := reflect.ValueOf(next).Elem(), reflect.ValueOf(base).Elem(), reflect.ValueOf(old).Elem()
 	for i := range to.NumField() {
-		switch to.Type().Field(i).Name {
-		case "Instances", "Marathon":
+		if slices.Contains(except, to.Type().Field(i).Name) {
 			continue
 		}
 		if sameJSON(to.Field(i).Interface(), from.Field(i).Interface()) {

@@ -2,6 +2,7 @@ package marathon
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -40,6 +41,19 @@ func convertContainer(d *decoder, in *container, spec *model.AppSpec) {
 	}
 }
 
+// sizeWarnings returns a warning for each external volume of a valid document that has a size.
+func sizeWarnings(doc map[string]any) (out []string) {
+	container, _ := doc["container"].(map[string]any)
+	volumes, _ := container["volumes"].([]any)
+	for _, v := range volumes {
+		volume, _ := v.(map[string]any)
+		if e, _ := volume["external"].(map[string]any); e["size"] != nil && fmt.Sprint(e["size"]) != "0" {
+			out = append(out, fmt.Sprintf("external.size has no effect: use appliance volumes create %[1]v --size %[2]vG, or later appliance volumes resize %[1]v %[2]vG", e["name"], e["size"]))
+		}
+	}
+	return out
+}
+
 // convertParameter converts the supported arguments of docker run. Those that concern only
 // the Docker engine are ignored.
 func convertParameter(d *decoder, at string, p parameter, spec *model.AppSpec) {
@@ -61,7 +75,7 @@ func convertParameter(d *decoder, at string, p parameter, spec *model.AppSpec) {
 			d.addf(at, "volume %q: use host:container[:ro]", p.Value)
 			return
 		}
-		m := model.VolumeMount{Path: parts[1], ReadOnly: len(parts) > 2 && parts[2] == "ro"}
+		m := model.VolumeMount{Path: parts[1], ReadOnly: len(parts) > 2 && slices.Contains(strings.Split(parts[2], ","), "ro")}
 		if strings.HasPrefix(parts[0], "/") {
 			m.HostPath = parts[0]
 		} else {

@@ -698,3 +698,34 @@ func TestDockerParametersOfTheContainer(t *testing.T) {
 		t.Errorf("an ulimit without a value: %v", details)
 	}
 }
+
+func TestOneParameterKeepsTheOtherOptions(t *testing.T) {
+	r := newRig(t, true)
+	want := model.ContainerOptions{ReadOnly: true, CapDrop: []string{"ALL"}, Tmpfs: []model.Tmpfs{{Path: "/tmp"}}, Files: []model.ContainerFile{{Path: "/a", Content: "a"}}}
+	r.Deploy(t, model.AppSpec{ID: "/test/a", Image: "a:1", Instances: 1, Network: "bridge", Container: new(want)})
+	for i, parameter := range []string{`{"key":"ulimit","value":"core=0"}`, ""} {
+		r.idle("/test/a")
+		r.want(200, "PUT", "/v2/apps/test/a", `{"container":{"docker":{"image":"a:1","parameters":[`+parameter+`]}}}`)
+		want.Ulimits = []map[string]model.Ulimit{{"core": {}}, nil}[i]
+		if got := state.Releases.Get(r.Store.Snapshot(), model.ReleaseKey("/test/a", uint64(i+2))).Spec.Container; !reflect.DeepEqual(got, &want) {
+			t.Errorf("with [%s]: %+v", parameter, got)
+		}
+	}
+}
+
+func TestOptionsOfVolumes(t *testing.T) {
+	r := newRig(t, false)
+	res, err := http.Post(r.url+"/v2/apps", "application/json", strings.NewReader(`{"id":"/test/a","container":{
+		"docker":{"image":"a","parameters":[{"key":"volume","value":"/srv:/data:ro,z"}]},
+		"volumes":[{"containerPath":"/d","external":{"name":"data","provider":"dvdi","size":10}}]}}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	res.Body.Close()
+	if got := res.Header.Get("Warning"); !strings.Contains(got, "volumes create data --size 10G") {
+		t.Errorf("status %d, warning %q", res.StatusCode, got)
+	}
+	if got := state.Releases.Get(r.Store.Snapshot(), model.ReleaseKey("/test/a", 1)).Spec.Volumes; !got[0].ReadOnly {
+		t.Errorf("%+v", got)
+	}
+}

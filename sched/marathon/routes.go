@@ -124,6 +124,6 @@ func (c *call) warn(app string, warnings []string) {
 		c.w.Header().Add("Warning", "299 - "+strconv.QuoteToASCII(text[:min(len(text), longest)]))
 	}
 	if len(warnings) > 0 {
-		c.Log.Warn("labels for proxies do not have their full effect", "app", app, "warnings", strings.Join(warnings, "; "))
+		c.Log.Warn("parts of an app definition do not have their full effect", "app", app, "warnings", strings.Join(warnings, "; "))
 	}
 }
