@@ -123,6 +123,9 @@ type Machine struct {
 	Node string
 	// Alone reports whether no other node runs apps.
 	Alone bool
+	// Older reports whether the cluster's protocol level is below 7. Then files have no owners, a tmpfs has no
+	// mode, and a job cannot write beside the one writer of a volume.
+	Older bool
 	// Read returns a file. It fails for directories and for files that are too large for
 	// configuration.
 	Read func(path string) (File, error)
@@ -130,8 +133,9 @@ type Machine struct {
 
 // File is a file of the machine.
 type File struct {
-	Content []byte
-	Mode    uint32 // permissions
+	Content  []byte
+	Mode     uint32 // permissions
+	UID, GID uint32
 }
 
 // Extension is the field for settings that Compose does not have.

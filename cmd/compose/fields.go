@@ -138,15 +138,13 @@ var Fields = []Field{
 	{service + ".volumes.[].tmpfs", "size", Works, "", nil},
 	{service + ".volumes.[].tmpfs", "mode", Ignored, "", nil},
 	{service, "volumes_from", Refused, "the files would be missing; name the volumes in both services", nil},
-	{service, "tmpfs", Works, "with its size; it is always noexec, nosuid and nodev. Other options have no effect, with a warning", nil},
+	{service, "tmpfs", Works, "with its size and mode; it is always noexec, nosuid and nodev. Other options have no effect, with a warning", nil},
 	{service, "shm_size read_only", Works, "", nil},
 	{service, "storage_opt", Ignored, "", nil},
 
 	{service, "secrets configs", Works, "", nil},
-	{service + ".secrets.[]", "source target mode", Works, "", nil},
-	{service + ".secrets.[]", "uid gid", Ignored, "use mode", nil},
-	{service + ".configs.[]", "source target mode", Works, "", nil},
-	{service + ".configs.[]", "uid gid", Ignored, "use mode", nil},
+	{service + ".secrets.[]", "source target mode uid gid", Works, "", nil},
+	{service + ".configs.[]", "source target mode uid gid", Works, "", nil},
 
 	{service, "cpus mem_limit pids_limit", Works, "mem_limit and pids_limit are limits; cpus is a share, which counts while the processors are busy. A node has room as long as the sums fit", nil},
 	{service, "mem_reservation", Works, "without a limit, it is one", nil},

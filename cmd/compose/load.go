@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"appliance/raft/model"
 
@@ -215,7 +216,8 @@ func ReadFile(path string) (File, error) {
 		return File{}, fmt.Errorf("%s is not a file of at most %d KiB", path, maxText>>10)
 	}
 	raw, err := readFile(path)
-	return File{raw, uint32(info.Mode().Perm())}, err
+	st := info.Sys().(*syscall.Stat_t)
+	return File{raw, uint32(info.Mode().Perm()), st.Uid, st.Gid}, err
 }
 
 // maxText is the maximum size in bytes of a file that travels with an app.

@@ -6,6 +6,7 @@ import (
 	"path"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode/utf8"
 
@@ -18,6 +19,10 @@ import (
 // that are mounted, and may be made.
 func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *model.ContainerOptions) (directories []string) {
 	for _, v := range s.Volumes {
+		if options := c.Volumes[v.Source].DriverOpts; v.Type == types.VolumeTypeVolume && options["type"] == "tmpfs" {
+			o.Tmpfs = append(o.Tmpfs, c.tmpfs(s, v.Target, options["o"]))
+			continue
+		}
 		v = c.declared(v)
 		switch v.Type {
 		case types.VolumeTypeVolume:
@@ -27,10 +32,10 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 				continue
 			}
 			if v.Source == "" {
-				c.warn(s.Name, "what it writes to %s is lost with each instance: give the volume a name to keep it", v.Target)
+				c.anonymous(s, v, o)
 				continue
 			}
-			spec.Volumes = append(spec.Volumes, model.VolumeMount{Name: c.volumeName(v.Source), Path: v.Target, ReadOnly: v.ReadOnly, Shared: !v.ReadOnly && c.writers(v.Source) > 1})
+			spec.Volumes = append(spec.Volumes, model.VolumeMount{Name: c.volumeName(v.Source), Path: v.Target, ReadOnly: v.ReadOnly, Shared: !v.ReadOnly && c.shared(s, v.Source)})
 		case types.VolumeTypeBind:
 			if c.bind(s, v, spec, o) && (v.Bind == nil || bool(v.Bind.CreateHostPath)) {
 				directories = append(directories, v.Source)
@@ -47,19 +52,7 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 	}
 	for _, text := range s.Tmpfs {
 		dir, options, _ := strings.Cut(text, ":")
-		mount := model.Tmpfs{Path: dir}
-		for _, option := range strings.Split(options, ",") {
-			if size, ok := strings.CutPrefix(option, "size="); ok {
-				var n types.UnitBytes
-				if err := n.DecodeMapstructure(size); err != nil {
-					c.refuse(s.Name, "has a tmpfs %s: %v", text, err)
-				}
-				mount.Size = mebibytes(int64(n))
-			} else if !slices.Contains(tmpfsOptions, option) {
-				c.warn(s.Name, "%s has no effect on the tmpfs %s", option, dir)
-			}
-		}
-		o.Tmpfs = append(o.Tmpfs, mount)
+		o.Tmpfs = append(o.Tmpfs, c.tmpfs(s, dir, options))
 	}
 	for _, f := range s.Secrets {
 		c.secret(s, types.FileReferenceConfig(f), o)
@@ -70,8 +63,32 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 	return directories
 }
 
+// tmpfs converts a tmpfs with mount options.
+func (c *converter) tmpfs(s *types.ServiceConfig, dir, options string) model.Tmpfs {
+	mount := model.Tmpfs{Path: dir}
+	for option := range strings.SplitSeq(options, ",") {
+		var err error
+		switch key, value, _ := strings.Cut(option, "="); {
+		case key == "size" && !strings.HasSuffix(value, "%"):
+			var n types.UnitBytes
+			err = n.DecodeMapstructure(value)
+			mount.Size = mebibytes(int64(n))
+		case key == "mode" && !c.machine.Older:
+			var n uint64
+			n, err = strconv.ParseUint(value, 8, 12)
+			mount.Mode = uint32(n)
+		case !slices.Contains(tmpfsOptions, option):
+			c.warn(s.Name, "%s has no effect on the tmpfs %s", option, dir)
+		}
+		if err != nil {
+			c.refuse(s.Name, "has a tmpfs %s with %s: %v", dir, option, err)
+		}
+	}
+	return mount
+}
+
 // tmpfsOptions are the options that every tmpfs has anyway.
-var tmpfsOptions = []string{"", "rw", "noexec", "nosuid", "nodev", "mode=1777"}
+var tmpfsOptions = []string{"", "rw", "noexec", "nosuid", "nodev"}
 
 // mebibytes rounds a number of bytes up.
 func mebibytes(n int64) int { return int((max(0, n) + 1<<20 - 1) >> 20) }
@@ -86,15 +103,43 @@ func (c *converter) volumeName(key string) string {
 	return c.out.Name + "-" + key + "-{env}"
 }
 
-// writers returns how many instances may write to a volume.
-func (c *converter) writers(volume string) int {
-	n := 0
-	for _, s := range c.Services {
-		if slices.ContainsFunc(s.Volumes, func(v types.ServiceVolumeConfig) bool { return v.Source == volume && !v.ReadOnly }) {
-			n += max(1, s.GetScale())
+// shared reports whether a service that writes to a volume must let others do so. Jobs do not count for a service that
+// stays: they may write beside it, and the cluster goes on keeping a second instance of it away.
+func (c *converter) shared(s *types.ServiceConfig, volume string) bool {
+	overlaps := s.Deploy != nil && s.Deploy.UpdateConfig != nil && s.Deploy.UpdateConfig.Order == "start-first"
+	job, others, staying := c.completes(s), false, false
+	for _, other := range c.Services {
+		if other.Name != s.Name && slices.ContainsFunc(other.Volumes, func(v types.ServiceVolumeConfig) bool { return v.Source == volume && !v.ReadOnly }) {
+			others, staying = true, staying || c.machine.Older || !c.completes(&other)
 		}
 	}
-	return n
+	if staying && !job {
+		c.warn(s.Name, "the volume %s has several writers, so nothing keeps a second instance of a database away from it: add :ro where a service only reads", volume)
+	}
+	return s.GetScale() > 1 || staying || others && (job || overlaps)
+}
+
+// anonymous converts a volume without a name. It is no mount of its own, unless nothing could be written there.
+func (c *converter) anonymous(s *types.ServiceConfig, v types.ServiceVolumeConfig, o *model.ContainerOptions) {
+	dir, outer := path.Clean(v.Target), ""
+	for _, other := range s.Volumes {
+		if above := path.Clean(other.Target); other.Source != "" && strings.HasPrefix(dir, above+"/") {
+			outer = max(outer, above)
+		}
+	}
+	switch {
+	case outer != "":
+		c.warn(s.Name, "the volume at %s has no effect: it reads and writes there in what is mounted at %s, and does not see the image's files", dir, outer)
+	case s.ReadOnly && !v.ReadOnly:
+		c.warn(s.Name, "%s is a tmpfs, because of read_only: it begins empty, needs memory and is lost with each instance; give the volume a name to keep it", dir)
+		mount := model.Tmpfs{Path: dir}
+		if !c.machine.Older {
+			mount.Mode = 0o1777
+		}
+		o.Tmpfs = append(o.Tmpfs, mount)
+	default:
+		c.warn(s.Name, "what it writes to %s is lost with each instance: give the volume a name to keep it", dir)
+	}
 }
 
 // knownOptions reports whether the options of a volume make it a directory of this machine or of an NFS server, or a
@@ -104,15 +149,11 @@ func knownOptions(value any) bool {
 	return slices.Contains([]string{"tmpfs", "nfs", "nfs4"}, fmt.Sprint(options["type"])) || slices.Contains(strings.Split(fmt.Sprint(options["o"]), ","), "bind")
 }
 
-// declared replaces a named volume whose options make it a directory of this machine, or a tmpfs, by that.
+// declared replaces a named volume whose options make it a directory of this machine by that.
 func (c *converter) declared(v types.ServiceVolumeConfig) types.ServiceVolumeConfig {
 	options := c.Volumes[v.Source].DriverOpts
-	switch {
-	case v.Type != types.VolumeTypeVolume || len(options) == 0:
-	case options["type"] == "tmpfs":
-		v.Type = types.VolumeTypeTmpfs
-	case slices.Contains(strings.Split(options["o"], ","), "bind"):
-		v.Type, v.Source = types.VolumeTypeBind, options["device"]
+	if flags := strings.Split(options["o"], ","); v.Type == types.VolumeTypeVolume && slices.Contains(flags, "bind") {
+		v.Type, v.Source, v.ReadOnly = types.VolumeTypeBind, options["device"], v.ReadOnly || slices.Contains(flags, "ro")
 	}
 	return v
 }
@@ -167,14 +208,15 @@ func (c *converter) bind(s *types.ServiceConfig, v types.ServiceVolumeConfig, sp
 	}
 	if v.ReadOnly || c.machine.Node == "" {
 		f, err := c.machine.Read(v.Source)
+		uid, gid := c.owners(s, f)
 		switch {
 		case err == nil && private(f):
 			name := notInSecretNames.ReplaceAllString(c.out.Name+"-"+c.segments[s.Name]+path.Clean(v.Target), "-")
-			o.Files = append(o.Files, model.ContainerFile{Path: v.Target, Secret: name, Mode: f.Mode})
+			o.Files = append(o.Files, model.ContainerFile{Path: v.Target, Secret: name, Mode: f.Mode, UID: uid, GID: gid})
 			c.out.Secrets = append(c.out.Secrets, Secret{name, f.Content})
 			return false
 		case err == nil && utf8.Valid(f.Content):
-			o.Files = append(o.Files, model.ContainerFile{Path: v.Target, Content: string(f.Content), Mode: f.Mode})
+			o.Files = append(o.Files, model.ContainerFile{Path: v.Target, Content: string(f.Content), Mode: f.Mode, UID: uid, GID: gid})
 			return false
 		}
 	}
@@ -191,6 +233,28 @@ func (c *converter) bind(s *types.ServiceConfig, v types.ServiceVolumeConfig, sp
 		}
 	}
 	return true
+}
+
+// owners returns the owner and group that a file of this machine keeps, if not everybody may read it. Without them it
+// belongs to the service's user if that is a number, else to root. That is better for a user other than root, who is the
+// only one in the container, and for a root that may not read the files of others.
+func (c *converter) owners(s *types.ServiceConfig, f File) (uid, gid *uint32) {
+	if user, _, _ := model.UserIDs(s.User); user != 0 || f.Mode&0o004 != 0 || c.machine.Older {
+		return nil, nil
+	}
+	has := func(list []string, name string) bool {
+		return slices.ContainsFunc(list, func(other string) bool { return model.CapabilityName(other) == name })
+	}
+	name, _, _ := strings.Cut(s.User, ":")
+	root := name == "" || name == "0" || name == "root"
+	weak := (has(s.CapDrop, model.CapAll) || has(s.CapDrop, "DAC_OVERRIDE")) && !has(s.CapAdd, "DAC_OVERRIDE")
+	if f.UID != 0 && !(root && weak) {
+		uid = &f.UID
+	}
+	if f.GID != 0 && f.Mode&0o040 != 0 {
+		gid = &f.GID
+	}
+	return uid, gid
 }
 
 // notInSecretNames is what the name of a secret cannot have.
@@ -224,7 +288,7 @@ func (c *converter) secret(s *types.ServiceConfig, f types.FileReferenceConfig, 
 	if !path.IsAbs(target) {
 		target = path.Join(model.SecretsPath, target)
 	}
-	o.Files = append(o.Files, model.ContainerFile{Path: target, Secret: name, Mode: mode(f.Mode)})
+	o.Files = append(o.Files, c.permit(s, f, model.ContainerFile{Path: target, Secret: name}))
 }
 
 // config puts a text into a file of the container.
@@ -241,12 +305,28 @@ func (c *converter) config(s *types.ServiceConfig, f types.FileReferenceConfig, 
 	if !utf8.Valid(content) {
 		c.refuse(s.Name, "needs the config %s, which is not a text: make it a secret, or put it into the image", f.Source)
 	}
-	o.Files = append(o.Files, model.ContainerFile{Path: path.Join("/", cmp.Or(f.Target, f.Source)), Content: string(content), Mode: mode(f.Mode)})
+	o.Files = append(o.Files, c.permit(s, f, model.ContainerFile{Path: path.Join("/", cmp.Or(f.Target, f.Source)), Content: string(content)}))
 }
 
-func mode(m *types.FileMode) uint32 {
-	if m == nil {
-		return 0
+// permit gives a secret or config its mode, owner and group.
+func (c *converter) permit(s *types.ServiceConfig, f types.FileReferenceConfig, out model.ContainerFile) model.ContainerFile {
+	id := func(text string) *uint32 {
+		n, err := strconv.ParseUint(text, 10, 31)
+		switch {
+		case text == "":
+		case err != nil:
+			c.warn(s.Name, "%q has no effect as uid or gid of %s: write a number", text, f.Source)
+		case c.machine.Older:
+			c.warn(s.Name, "uid and gid of %s have no effect until the cluster's upgrade is finished", f.Source)
+		default:
+			out.Mode = 0o444 // Compose's default; that of the cluster might lock the service's user out
+			return new(uint32(n))
+		}
+		return nil
 	}
-	return uint32(*m)
+	out.UID, out.GID = id(f.UID), id(f.GID)
+	if f.Mode != nil {
+		out.Mode = uint32(*f.Mode)
+	}
+	return out
 }

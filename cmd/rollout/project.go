@@ -13,6 +13,7 @@ import (
 
 	"appliance/cmd/compose"
 	"appliance/node/api"
+	"appliance/raft/command"
 	"appliance/raft/model"
 )
 
@@ -44,6 +45,8 @@ type Project struct {
 	Plans map[string]*api.Planned
 	// Changed has the services that Deploy has changed, in this order.
 	Changed []string
+	// Replaced has the secrets whose previous values Prepare has overwritten. Undo cannot bring those back.
+	Replaced []string
 
 	began   time.Time              // on the node that was asked
 	address string                 // where visitors reach the cluster
@@ -102,7 +105,7 @@ func visitors(st *api.Status) string {
 
 // machine returns what the project may use of this machine.
 func machine(local bool, st *api.Status) compose.Machine {
-	m := compose.Machine{Read: compose.ReadFile}
+	m := compose.Machine{Read: compose.ReadFile, Older: st.Level < command.LevelJobsShare}
 	agents := slices.DeleteFunc(slices.Clone(st.Nodes), func(n api.NodeView) bool { return !n.RunsApps() })
 	if local && slices.ContainsFunc(agents, func(n api.NodeView) bool { return n.Name == st.Node }) {
 		m.Node, m.Alone = st.Node, len(agents) == 1

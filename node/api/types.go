@@ -31,6 +31,7 @@ type Status struct {
 	// DefaultEnv is the environment for apps that are deployed without one.
 	DefaultEnv string       `json:"defaultEnv,omitempty"`
 	Version    string       `json:"version"`
+	Level      int          `json:"level,omitempty"` // of the cluster's protocol; older versions do not say
 	Nodes      []NodeView   `json:"nodes"`
 	Apps       []AppView    `json:"apps"`
 	Volumes    []VolumeView `json:"volumes"`

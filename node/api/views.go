@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"appliance/discovery"
+	"appliance/raft/command"
 	"appliance/raft/model"
 	"appliance/raft/state"
 )
@@ -21,7 +22,7 @@ func (s *Server) status(_ *http.Request, snap *state.Snapshot) (any, error) {
 func (s *Server) statusOf(snap *state.Snapshot) Status {
 	st := Status{Fresh: s.Cluster.Fresh(), Index: snap.Index(), Now: time.Now().UTC(), Version: s.Version,
 		Leader: nodeName(snap, s.Cluster.Leader()), Node: nodeName(snap, s.Cluster.Self()),
-		VIPNode: nodeName(snap, s.Cluster.VIPHolder()), Warnings: s.Cluster.Warnings(),
+		VIPNode: nodeName(snap, s.Cluster.VIPHolder()), Warnings: s.Cluster.Warnings(), Level: command.ClusterLevel(snap),
 		Nodes: s.nodeViews(snap), Apps: s.appViews(snap, false), Volumes: s.volumeViews(snap)}
 	if c, ok := s.Cluster.(Checkups); ok {
 		st.Findings = c.Findings()

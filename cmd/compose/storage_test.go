@@ -1,0 +1,82 @@
+package compose
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+
+	"appliance/raft/model"
+)
+
+func TestWhoSharesAVolume(t *testing.T) {
+	const job = `other: {image: x, restart: "no", volumes: ["data:/v"]}`
+	for _, c := range []struct {
+		name, db, other      string
+		older, shared, warns bool
+	}{
+		{name: "a job", other: job},
+		{name: "a job in an older cluster", other: job, older: true, shared: true, warns: true},
+		{name: "a job and replicas", db: "scale: 2", other: job, shared: true},
+		{name: "a job and no pause", db: "deploy: {update_config: {order: start-first}}", other: job, shared: true},
+		{name: "a sidecar", other: `other: {image: x, volumes: ["data:/v"]}`, shared: true, warns: true},
+	} {
+		dir := write(t, "compose.yaml", fmt.Sprintf(`{services: {db: {image: x, volumes: ["data:/v"], %s}, %s}, volumes: {data: {}}}`, c.db, c.other))
+		p, err := Convert(load(t, dir, "compose.yaml"), Machine{Older: c.older})
+		if err != nil {
+			t.Fatal(why(err))
+		}
+		db, other := p.Services[0].Spec.Volumes[0], p.Services[1].Spec.Volumes[0]
+		if db.Shared != c.shared || !other.Shared || strings.Contains(fmt.Sprint(p.Warnings), "several writers") != c.warns {
+			t.Errorf("%s: %+v, %+v, %q", c.name, db, other, p.Warnings)
+		}
+	}
+}
+
+func TestOwnersOfFiles(t *testing.T) {
+	const key = `volumes: ["./key:/key:ro"], `
+	for _, c := range []struct {
+		service  string
+		mode     uint32
+		older    bool
+		uid, gid *uint32
+	}{
+		{service: key, mode: 0o600, uid: new(uint32(999))},
+		{service: key + "user: postgres, cap_drop: [ALL]", mode: 0o640, uid: new(uint32(999)), gid: new(uint32(70))},
+		{service: key, mode: 0o644},
+		{service: key, mode: 0o600, older: true},
+		{service: key + `user: "1234"`, mode: 0o600},
+		{service: key + "cap_drop: [ALL]", mode: 0o600},
+		{service: `secrets: [{source: s, uid: "0", gid: "5"}]`, mode: 0o444, uid: new(uint32(0)), gid: new(uint32(5))},
+		{service: `configs: [{source: c, uid: "7", mode: 0400}]`, mode: 0o400, uid: new(uint32(7))},
+	} {
+		dir := write(t, "compose.yaml", fmt.Sprintf(`{services: {db: {image: x, %s}}, secrets: {s: {file: ./key}}, configs: {c: {content: a}}}`, c.service))
+		p, err := Convert(load(t, dir, "compose.yaml"), Machine{Older: c.older, Read: func(string) (File, error) { return File{[]byte("key"), c.mode, 999, 70}, nil }})
+		if err != nil {
+			t.Fatal(why(err))
+		}
+		if f := p.Services[0].Spec.Container.Files[0]; f.Mode != c.mode || !reflect.DeepEqual(f.UID, c.uid) || !reflect.DeepEqual(f.GID, c.gid) {
+			t.Errorf("%+v: %+v", c, f)
+		}
+	}
+}
+
+func TestOptionsOfMounts(t *testing.T) {
+	services, p := convert(t, `
+services:
+  web: {image: x, read_only: true, tmpfs: "/run:mode=1777", volumes: ["photos:/photos", "memory:/memory", "/cache", ".:/app", "/app/node_modules"]}
+volumes:
+  photos: {driver_opts: {type: none, o: "bind,ro", device: /srv/no-such-photos}}
+  memory: {driver_opts: {type: tmpfs, device: tmpfs, o: "size=100m,uid=1000"}}
+`)
+	spec := services["web"].Spec
+	want := []model.Tmpfs{{Path: "/memory", Size: 100}, {Path: "/cache", Mode: 0o1777}, {Path: "/run", Mode: 0o1777}}
+	if !spec.Volumes[0].ReadOnly || !reflect.DeepEqual(spec.Container.Tmpfs, want) {
+		t.Errorf("%+v, %+v", spec.Volumes, spec.Container.Tmpfs)
+	}
+	for _, text := range []string{"uid=1000 has no effect on the tmpfs /memory", "/cache is a tmpfs", "in what is mounted at /app,"} {
+		if !strings.Contains(fmt.Sprint(p.Warnings), text) {
+			t.Errorf("no %q in %q", text, p.Warnings)
+		}
+	}
+}
