@@ -124,9 +124,16 @@ func (a *app) undoProject(ctx context.Context, p *rollout.Project, view *project
 	if failed != nil && noPlace(failed.Why) {
 		code = exitUnplaceable
 	}
+	if len(p.Replaced) > 0 {
+		cause = fmt.Errorf("%w; these secrets keep their new values, which instances get when they start: %s", cause, strings.Join(p.Replaced, ", "))
+	}
 	if err != nil {
 		return &exitError{code: code, err: model.Errorf(model.CodeConflict, "%s was not deployed, and not everything could be undone", p.Name).
 			Because("%v; %v", cause, err).Try("see: appliance apps")}
+	}
+	if len(p.Replaced) > 0 {
+		return &exitError{code: code, err: model.Errorf(model.CodeConflict, "%s was not deployed, and all but its secrets is as it was before", p.Name).
+			Because("%v", cause).Try("to get the previous values back, deploy the previous files")}
 	}
 	return &exitError{code: code, err: model.Errorf(model.CodeConflict, "%s was not deployed, and everything is as it was before", p.Name).Because("%v", cause)}
 }

@@ -47,6 +47,9 @@ func (p *Project) storeSecrets(ctx context.Context) (changed bool, err error) {
 			return changed, err
 		}
 		if out.Version != p.Versions[s.Name] {
+			if p.Versions[s.Name] != 0 {
+				p.Replaced = append(p.Replaced, s.Name)
+			}
 			p.setVersion(s.Name, out.Version)
 			changed = true
 		}

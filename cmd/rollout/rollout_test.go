@@ -135,6 +135,9 @@ func TestServicesArePlannedAgainOnlyForNewSecrets(t *testing.T) {
 		if got := c.count("plan web"); got != plans {
 			t.Errorf("secrets of version %d after 1: %d plans, want %d", version, got, plans)
 		}
+		if len(p.Replaced) != plans-1 {
+			t.Errorf("secrets of version %d after 1: replaced %q", version, p.Replaced)
+		}
 		if got := p.Services[1].Spec.Labels["secret/shop-password"]; got != map[uint64]string{1: "1", 2: "2"}[version] {
 			t.Errorf("the label names version %q", got)
 		}
