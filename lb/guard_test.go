@@ -408,6 +408,7 @@ func TestPathsCannotEvadeRules(t *testing.T) {
 		{Host: "*.wild", PathPrefix: "/admin", Service: "svc", Rules: rules}, {Host: "*", Service: "svc"},
 		{Host: "inner", Service: "svc", Rules: &model.Route{AddPrefix: "/Pub;lic/x"}},
 		{Host: "api", PathPrefix: "/api", Service: "svc", Rules: &model.Route{StripPrefix: "/api"}}, {Host: "api", PathPrefix: "/api/admin", Service: "svc", Rules: rules},
+		{Host: "api", PathPrefix: "/café", Service: "svc", Rules: &model.Route{StripPrefix: "/caf%C3%A9"}},
 		{Host: "free", Service: "svc"}, {Host: "free", PathPrefix: "/admin", Service: "svc"},
 	}, []Service{{Name: "svc", Backends: []Backend{b}}})
 	if err != nil {
@@ -425,7 +426,7 @@ func TestPathsCannotEvadeRules(t *testing.T) {
 		{400, "app", `/x/..;/admin/..%3B/..;/users /x\..\admin\a%5C..%5C..\..\users`},
 		{200, "inner", `/ /a/../b /A%2Fb //x/y`},
 		{400, "inner", `/../admin /%2e%2e/admin /a/..;/..;/y`},
-		{200, "api", `/api /api/A%2Fb /api//x`},
+		{200, "api", `/api /api/A%2Fb /api//x /caf%C3%A9/x`},
 		{400, "api", `/api//x/admin`},
 		{200, "closed", `/public /public/a%2Fb;c`},
 		{403, "closed", `/ /x /publicity`},

@@ -55,7 +55,7 @@ func (o *options) rewrittenReadings(path string) (all []string, ok bool) {
 	}
 	all, ok = readings(rest)
 	for i := range all {
-		all[i] = strings.TrimSuffix(o.rules.StripPrefix, "/") + all[i]
+		all[i] = unescaped(strings.TrimSuffix(o.rules.StripPrefix, "/")) + all[i]
 	}
 	return all, ok
 }

@@ -295,7 +295,7 @@ func (a *app) leaveCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "leave",
 		Short: "Remove this machine from the cluster and delete its data",
-		Long:  "Remove this machine from the cluster: its instances move to other nodes and finish\ntheir requests, the service stops, and its copies of images and volumes are\ndeleted. This requires --accept-risk=lose-local-data. Without systemd, stop the\nservice first.\n\nWhile the cluster has other masters, it refuses if only this machine has the latest\ndata of a volume, unless you write --accept-risk=lose-volumes instead.",
+		Long:  "Remove this machine from the cluster: its instances move to other nodes and finish\ntheir requests, the service stops, and its copies of images and volumes are\ndeleted. This requires --accept-risk=lose-local-data. Without systemd, stop the\nservice first.\n\nIf the service runs and the cluster has other masters, it refuses if only this machine\nhas the latest data of a volume, unless you write --accept-risk=lose-volumes instead.",
 		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if risk != api.RiskLoseLocalData && risk != api.RiskLoseVolumes {

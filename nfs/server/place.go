@@ -107,9 +107,6 @@ func (s *Server) Lead(name string, t Term) error {
 
 // open opens a volume in order to serve it. Called with the place's use held.
 func (s *Server) open(name string, p *place, t Term) (*export, error) {
-	if err := s.settle(name, p, true); err != nil {
-		return nil, fmt.Errorf("volume %s: %w", name, err)
-	}
 	v, raw, err := p.copy.Take()
 	if err != nil {
 		if _, have := os.Stat(filepath.Join(s.dir, name, "store")); have == nil && errors.Is(err, fs.ErrNotExist) {
@@ -118,6 +115,9 @@ func (s *Server) open(name string, p *place, t Term) (*export, error) {
 		return nil, fmt.Errorf("volume %s: %w", name, err)
 	}
 	f, err := decodeVolumeFile(raw)
+	if err == nil {
+		err = s.settle(name, p, true)
+	}
 	if err != nil {
 		return nil, errors.Join(err, v.Close())
 	}

@@ -118,8 +118,10 @@ func (s *Server) done(w http.ResponseWriter, r *http.Request, c command.Command)
 // leave records that this node leaves: its instances are replaced at once, and
 // a master is removed from the voters.
 func (s *Server) leave(ctx context.Context, req *LeaveRequest) (any, error) {
-	if err := s.mayLeave(); err != nil && !req.LoseVolumes {
-		return nil, err
+	if !req.LoseVolumes {
+		if err := s.mayLeave(ctx); err != nil {
+			return nil, err
+		}
 	}
 	if req.Drain {
 		return s.drain(ctx, &DrainRequest{Node: s.Cluster.Self(), Drain: true})

@@ -1,8 +1,10 @@
 package api
 
 import (
+	"context"
 	"slices"
 	"strings"
+	"sync"
 
 	"appliance/raft/model"
 	"appliance/raft/state"
@@ -15,12 +17,13 @@ const RiskLoseLocalData = "lose-local-data"
 const RiskLoseVolumes = "lose-volumes"
 
 // mayLeave refuses if the cluster would continue without the data of a volume.
-func (s *Server) mayLeave() error {
+func (s *Server) mayLeave(ctx context.Context) error {
 	snap, self := s.Store.Snapshot(), s.Cluster.Self()
 	if !slices.ContainsFunc(slices.Collect(state.Masters(snap)), func(n *model.Node) bool { return n.ID != self }) {
 		return nil // it ends with its last master
 	}
-	only := onlyCopies(snap, self, s.Cluster.Alive)
+	current := sync.OnceValue(func() bool { return s.Cluster.Sync(ctx) == nil }) // after a start, nodes count as alive until they are met
+	only := onlyCopies(snap, self, func(id string) bool { return s.Cluster.Alive(id) && current() })
 	if len(only) == 0 {
 		return nil
 	}

@@ -90,7 +90,7 @@ func TestLeaveWithTheOnlyCopy(t *testing.T) {
 		"that one does not reply": {[]string{"mm3"}, []string{"id-mm3"}, `{}`, false},
 	} {
 		h := newFixture(t)
-		h.server.Cluster = electorate{away: "id-mm3"}
+		h.server.Cluster = electorate{h.server.Cluster.(cluster), "id-mm3"}
 		for _, m := range c.masters {
 			h.Node(m, "192.0.2.9", model.RoleMaster)
 		}

@@ -182,11 +182,11 @@ func (l *AccessLogs) Read(ctx context.Context, app string, tail int, follow bool
 		r, feed := io.Pipe()
 		defer r.Close()
 		wg.Go(func() {
-			err := l.from(ctx, n, q, feed)
-			for failed := time.Now(); q.follow && time.Since(failed) < followAgain && sleep.For(ctx, time.Second) == nil; {
-				began := time.Now()
-				if err = l.from(ctx, n, q, feed); time.Since(began) > followAgain {
-					failed = time.Now()
+			_, err := l.from(ctx, n, q, &lineWriter{w: feed}) // whole lines only
+			for last := time.Now(); q.follow && time.Since(last) < followAgain && sleep.For(ctx, time.Second) == nil; {
+				var answered bool
+				if answered, err = l.from(ctx, n, q, &lineWriter{w: feed}); answered {
+					last = time.Now()
 				}
 			}
 			if err != nil && ctx.Err() == nil {
@@ -207,10 +207,10 @@ func (l *AccessLogs) Read(ctx context.Context, app string, tail int, follow bool
 	return errors.Join(sorted(sources, out), out.flush())
 }
 
-// from copies the lines of one node.
-func (l *AccessLogs) from(ctx context.Context, n *model.Node, q accessQuery, w io.Writer) error {
+// from copies the lines of one node. answered says that another node has begun to send them.
+func (l *AccessLogs) from(ctx context.Context, n *model.Node, q accessQuery, w io.Writer) (answered bool, err error) {
 	if n.ID == l.Self {
-		return l.local(ctx, q, w)
+		return false, l.local(ctx, q, w)
 	}
 	values := url.Values{"app": {q.app}, "tail": {strconv.Itoa(q.tail)}}
 	if q.follow {
@@ -218,18 +218,18 @@ func (l *AccessLogs) from(ctx context.Context, n *model.Node, q accessQuery, w i
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+wire.WithPort(n.Addr)+PathAccess+"?"+values.Encode(), nil)
 	if err != nil {
-		return err
+		return false, err
 	}
 	resp, err := l.Client.Do(req)
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("it has an older version")
+		return false, fmt.Errorf("it has an older version")
 	}
 	_, err = io.Copy(w, resp.Body)
-	return err
+	return true, err
 }
 
 // together copies lines as they come, until all sources have ended. It calls fail if a line cannot be written.

@@ -161,7 +161,7 @@ func TestFollowANodeThatFails(t *testing.T) {
 			Client: &http.Client{Transport: throughMemory(func(*http.Request) http.Handler {
 				return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 					if calls++; calls == 1 || calls == 3 {
-						fmt.Fprintln(w, calls)
+						fmt.Fprint(w, calls, "\nhalf a line")
 					} else {
 						w.WriteHeader(http.StatusBadGateway)
 					}

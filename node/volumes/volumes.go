@@ -258,13 +258,15 @@ func (v *Service) sync(ctx context.Context) bool {
 // directory of an unknown volume stays: the state may have been restored from
 // before the volume was created.
 func (v *Service) discard(ctx context.Context) error {
-	for ctx.Err() == nil {
+	for began := time.Now(); ctx.Err() == nil; {
 		snap := v.Store.Snapshot()
 		every := sweepEvery
 		if !v.deleteRemoved(ctx, snap) {
 			every = retryEvery
 		}
-		v.deleteUnwanted(ctx, snap)
+		if time.Since(began) >= sweepEvery { // at first it is not known which masters are lost
+			v.deleteUnwanted(ctx, snap)
+		}
 		wait, cancel := context.WithTimeout(ctx, every)
 		_ = snap.Wait(wait, state.RemovedVolumes.Name)
 		cancel()

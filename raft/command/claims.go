@@ -2,6 +2,7 @@ package command
 
 import (
 	"fmt"
+	"slices"
 
 	"appliance/raft/model"
 	"appliance/raft/state"
@@ -115,8 +116,25 @@ func loseFormerWriters(tx *state.Tx, index uint64, t *model.Task) {
 		for _, c := range Claims(&tx.Snapshot, old) {
 			held[c.Volume] = append(held[c.Volume], c)
 		}
-		if Holder(held, claims) != nil {
+		if h := Holder(held, claims); h != nil {
 			loseTask(tx, index, old, "task "+t.ID+" writes to its volume now", t.PlacedAt)
+			loseNeighbours(tx, index, old.Node, h.Volume, t)
+		}
+	}
+}
+
+// levelFenceNode is the protocol level from which loseNeighbours does something.
+const levelFenceNode = 7
+
+// loseNeighbours declares the other users of a volume on the node of its former writer lost. They share one mount, so
+// with them the writer would be admitted again.
+func loseNeighbours(tx *state.Tx, index uint64, node, volume string, next *model.Task) {
+	if ClusterLevel(&tx.Snapshot) < levelFenceNode {
+		return
+	}
+	for _, t := range collect(state.Tasks.By(&tx.Snapshot, "node", node)) {
+		if t.Unreachable() && slices.ContainsFunc(Claims(&tx.Snapshot, t), func(c model.Claim) bool { return c.Volume == volume }) {
+			loseTask(tx, index, t, "task "+next.ID+" writes to its volume now", next.PlacedAt)
 		}
 	}
 }

@@ -248,3 +248,25 @@ func TestAJobWritesBesideTheOneWriter(t *testing.T) {
 		}
 	}
 }
+
+// Volumes admit nodes, not tasks. So a reader must not keep the node of a former writer admitted.
+func TestFormerWriterIsLostWithItsNeighbours(t *testing.T) {
+	for _, level := range []int{levelFenceNode - 1, levelFenceNode} {
+		s := newCluster(t, level)
+		for app, m := range map[string]model.VolumeMount{"db": {Name: "v"}, "reader": {Name: "v", ReadOnly: true}, "other": {Name: "w"}} {
+			if err := s.deploy("/test/"+app, 1, true, m); err != nil {
+				t.Fatal(err)
+			}
+			s.must(&CreateTasks{Tasks: []model.Task{{ID: app, App: "/test/" + app, Release: 1, Env: "test"}}})
+			s.must(&Place{Placements: []model.Placement{{Task: app, Node: "n1"}}})
+		}
+		s.must(&SetNodeStatus{Node: "n1", Status: model.NodeDown, At: noon})
+		s.must(&CreateTasks{Tasks: []model.Task{{ID: "next", App: "/test/db", Release: 1, Env: "test"}}})
+		s.must(&Place{Placements: []model.Placement{{Task: "next", Node: "n2"}}})
+		for task, live := range map[string]bool{"db": false, "reader": level < levelFenceNode, "other": true, "next": true} {
+			if got := state.Tasks.Get(s.store.Snapshot(), task); got.Live() != live {
+				t.Errorf("at level %d, %s is %s", level, task, got.Status.State)
+			}
+		}
+	}
+}
