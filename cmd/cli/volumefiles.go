@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -29,13 +30,13 @@ at the volume's own directory, whatever it is called in containers.`,
 			if err != nil {
 				return err
 			}
-			path := "/"
+			name, path, _ := strings.Cut(args[0], ":") // as with cp
 			if len(args) > 1 {
 				path = args[1]
 			}
 			r, w := io.Pipe()
 			go func() {
-				w.CloseWithError(client.actionsOn(args[0])(cmd.Context(), shell.ActionList, path, shell.Streams{Out: w, Err: io.Discard}))
+				w.CloseWithError(client.actionsOn(name)(cmd.Context(), shell.ActionList, cmp.Or(path, "/"), shell.Streams{Out: w, Err: io.Discard}))
 			}()
 			defer r.Close()
 			files := []shell.File{}
