@@ -12,7 +12,7 @@ LONG     ?= 1h
 ROOT     := $(if $(filter-out 0,$(shell id -u)),sudo)
 
 BUILD_DEPS := gcc libc6-dev libseccomp-dev pkg-config
-TEST_DEPS  := git curl docker.io ruby nftables iproute2 keepalived nginx haproxy postgresql redis-server nodejs restic systemd openssh-client openssh-server
+TEST_DEPS  := git curl docker.io ruby nftables iproute2 keepalived nginx haproxy postgresql redis-server nodejs python3 restic systemd openssh-client openssh-server
 BENCH_DEPS := $(if $(shell command -v npm),,npm) php-cli
 TEST_TOOLS := github.com/versity/versitygw/cmd/versitygw@v1.8.0
 TOOLS      := $(CURDIR)/bin/tools

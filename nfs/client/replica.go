@@ -239,9 +239,10 @@ func (d *delegation) queueWrite(by Caller, f *File, off uint64, data []byte) err
 		}
 		return err
 	}
-	if off != proto.AppendOffset {
-		d.resized(old.Ino, old.Size, off, uint64(len(data)))
+	if off == proto.AppendOffset {
+		off = old.Size
 	}
+	d.resized(old.Ino, old.Size, off, uint64(len(data)))
 	return nil
 }
 

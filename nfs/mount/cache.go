@@ -60,17 +60,27 @@ func (fs *fileSystem) shared() {
 	}
 }
 
-// forget drops the data of a request that is being answered, if the kernel must not keep it.
-func (fs *fileSystem) forget(h *handle, off uint64, n int) {
+// forget drops the data of a request that is being answered, if the kernel must not keep it. paged says that the request
+// is for its page cache, as with mmap(2), also if the handle is direct: then it has locked these pages until the reply.
+func (fs *fileSystem) forget(h *handle, off uint64, n int, paged bool) {
 	direct := h.flags&fuse.FOPEN_DIRECT_IO != 0
 	if !direct && fs.c.Exclusive() != 0 || n == 0 {
 		return
 	}
 	if !direct || fs.hasCached(h.ino) {
-		if direct { // the kernel has locked no pages for it
+		if direct && !paged {
 			fs.kernel.drop(h.ino, int64(off), int64(n))
 		}
 		time.AfterFunc(dropAfter, func() { fs.kernel.drop(h.ino, int64(off), int64(n)) })
+	}
+}
+
+// outdate has the next open drop the cached data of a file. Before Linux 6.6 a direct write does not change it.
+func (fs *fileSystem) outdate(ino uint64) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	if n := fs.nodes[ino]; n != nil {
+		n.period = 0
 	}
 }
 

@@ -39,8 +39,9 @@ type node struct {
 	lookups uint64
 	file    *client.File // while it is open; guarded by fileSystem.mu
 	opens   int
-	cached  int    // opens whose data the kernel caches
-	period  uint64 // for which that data is valid, see client.Exclusive
+	cached  int        // opens whose data the kernel caches
+	period  uint64     // for which that data is valid, see client.Exclusive
+	last    *fuse.Attr // of what can be open without keeping its inode: a directory, pipe or socket
 
 	locks map[string]*handle // by owner: where it has set its last record lock
 }
@@ -86,6 +87,15 @@ func status(err error) fuse.Status {
 	return fuse.EIO
 }
 
+// statusIn is status for a name in a directory. One that was removed has no names, as on a local disk.
+func statusIn(dir uint64, err error) fuse.Status {
+	st := status(err)
+	if st == fuse.Status(syscall.ESTALE) && dir != fuse.FUSE_ROOT_ID {
+		return fuse.ENOENT
+	}
+	return st
+}
+
 // wait returns the Caller of a request. As with a hard mount, the request ends only if its caller
 // is being killed; other signals do not make I/O fail.
 func wait(cancel <-chan struct{}, h *fuse.InHeader) client.Caller {
@@ -129,16 +139,18 @@ func (fs *fileSystem) fh(ino uint64) ([]byte, bool) {
 
 // enter counts one more reference of the kernel to a node.
 func (fs *fileSystem) enter(a *proto.Attr, out *fuse.EntryOut) {
+	fill(a, &out.Attr)
 	fs.mu.Lock()
 	n := fs.nodes[a.Fileid]
 	if n == nil {
 		n = &node{fh: a.FH}
 		fs.nodes[a.Fileid] = n
 	}
-	n.lookups++
+	if n.lookups++; a.Type != proto.Reg && a.Type != proto.Lnk {
+		n.last = new(out.Attr)
+	}
 	fs.mu.Unlock()
 	out.NodeId, out.Generation = a.Fileid, 1
-	fill(a, &out.Attr)
 	out.SetEntryTimeout(fs.valid())
 	out.SetAttrTimeout(fs.valid())
 }
@@ -147,15 +159,20 @@ var kinds = map[uint32]uint32{proto.Reg: syscall.S_IFREG, proto.Dir: syscall.S_I
 	proto.Blk: syscall.S_IFBLK, proto.Chr: syscall.S_IFCHR, proto.Sock: syscall.S_IFSOCK, proto.Fifo: syscall.S_IFIFO}
 
 func fill(a *proto.Attr, out *fuse.Attr) {
-	const second = 1_000_000_000
 	out.Ino, out.Size, out.Blocks = a.Fileid, a.Size, a.Used/512
 	out.Mode, out.Nlink = kinds[a.Type]|a.Mode, a.Nlink
 	out.Uid, out.Gid = a.UID, a.GID
 	out.Rdev = a.Major<<8 | a.Minor&0xff | a.Minor&^0xff<<12
 	out.Blksize = 1 << 17
-	out.Atime, out.Atimensec = uint64(a.Atime/second), uint32(a.Atime%second)
-	out.Mtime, out.Mtimensec = uint64(a.Mtime/second), uint32(a.Mtime%second)
-	out.Ctime, out.Ctimensec = uint64(a.Ctime/second), uint32(a.Ctime%second)
+	out.Atime, out.Atimensec = split(a.Atime)
+	out.Mtime, out.Mtimensec = split(a.Mtime)
+	out.Ctime, out.Ctimensec = split(a.Ctime)
+}
+
+// split converts nanoseconds since 1970, which may be negative, to a time of FUSE.
+func split(ns int64) (uint64, uint32) {
+	t := time.Unix(0, ns)
+	return uint64(t.Unix()), uint32(t.Nanosecond())
 }
 
 func (fs *fileSystem) Forget(ino, n uint64) {
@@ -176,7 +193,7 @@ func (fs *fileSystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name stri
 		return fuse.Status(syscall.ESTALE)
 	}
 	a, err := fs.c.Lookup(wait(cancel, h), dir, name)
-	if st := status(err); st == fuse.ENOENT && fs.valid() > 0 {
+	if st := statusIn(h.NodeId, err); st == fuse.ENOENT && fs.valid() > 0 {
 		out.SetEntryTimeout(fs.valid()) // the kernel keeps that there is none
 		return fuse.OK
 	} else if err != nil {
@@ -198,11 +215,26 @@ func (fs *fileSystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *f
 	} else {
 		a, err = fs.c.Getattr(wait(cancel, &in.InHeader), fh)
 	}
-	if err != nil {
-		return status(err)
+	if st := status(err); st == fuse.Status(syscall.ESTALE) {
+		return fs.removedAttr(in.NodeId, &out.Attr)
+	} else if err != nil {
+		return st
 	}
 	fill(&a, &out.Attr)
 	out.SetTimeout(fs.valid())
+	return fuse.OK
+}
+
+// removedAttr returns the attributes of a node that the volume does not have any more.
+func (fs *fileSystem) removedAttr(ino uint64, out *fuse.Attr) fuse.Status {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	n := fs.nodes[ino]
+	if n == nil || n.last == nil {
+		return fuse.Status(syscall.ESTALE) // the kernel looks the name up again
+	}
+	*out = *n.last
+	out.Nlink = 0
 	return fuse.OK
 }
 
@@ -264,10 +296,10 @@ func setAttr(in *fuse.SetAttrIn) (s proto.SetAttr) {
 	set(fuse.FATTR_UID, proto.AttrOwner, func() { s.UID = in.Uid })
 	set(fuse.FATTR_GID, proto.AttrGroup, func() { s.GID = in.Gid })
 	set(fuse.FATTR_ATIME, proto.AttrAtimeSet, func() {
-		s.Atime, s.AtimeNow = int64(in.Atime)*1e9+int64(in.Atimensec), in.Valid&fuse.FATTR_ATIME_NOW != 0
+		s.Atime, s.AtimeNow = proto.Nanoseconds(int64(in.Atime), in.Atimensec), in.Valid&fuse.FATTR_ATIME_NOW != 0
 	})
 	set(fuse.FATTR_MTIME, proto.AttrMtimeSet, func() {
-		s.Mtime, s.MtimeNow = int64(in.Mtime)*1e9+int64(in.Mtimensec), in.Valid&fuse.FATTR_MTIME_NOW != 0
+		s.Mtime, s.MtimeNow = proto.Nanoseconds(int64(in.Mtime), in.Mtimensec), in.Valid&fuse.FATTR_MTIME_NOW != 0
 	})
 	return s
 }
@@ -320,7 +352,7 @@ func (fs *fileSystem) remove(cancel <-chan struct{}, h *fuse.InHeader, name stri
 	if !ok {
 		return fuse.Status(syscall.ESTALE)
 	}
-	return status(fs.c.Remove(wait(cancel, h), dir, name))
+	return statusIn(h.NodeId, fs.c.Remove(wait(cancel, h), dir, name))
 }
 
 // Unlink and Rmdir leave the type check to the kernel, which has just looked up the name.

@@ -133,7 +133,7 @@ func (fs *fileSystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) 
 	if err != nil {
 		return nil, status(err)
 	}
-	fs.forget(h, in.Offset, n)
+	fs.forget(h, in.Offset, n, in.ReadFlags&fuse.READ_LOCKOWNER == 0)
 	return fuse.ReadResultData(buf[:n]), fuse.OK
 }
 
@@ -149,7 +149,8 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 		w = h.asAny(w)
 	}
 	var err error
-	if h.app || in.Flags&syscall.O_APPEND != 0 {
+	paged := in.WriteFlags&fuse.WRITE_CACHE != 0
+	if !paged && in.Flags&syscall.O_APPEND != 0 {
 		err = h.f.Append(w, data)
 	} else {
 		err = h.f.Write(w, in.Offset, data)
@@ -160,7 +161,10 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 	if err != nil {
 		return 0, status(err)
 	}
-	fs.forget(h, in.Offset, len(data))
+	if h.flags&fuse.FOPEN_DIRECT_IO != 0 {
+		fs.outdate(h.ino)
+	}
+	fs.forget(h, in.Offset, len(data), paged)
 	return uint32(len(data)), fuse.OK
 }
 
@@ -377,7 +381,7 @@ func (fs *fileSystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse
 		var err error
 		h.ahead, h.end, err = fs.c.Readdir(wait(cancel, &in.InHeader), fh, cookie)
 		if err != nil {
-			return status(err)
+			return statusIn(in.NodeId, err)
 		}
 	}
 }

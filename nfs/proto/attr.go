@@ -129,12 +129,16 @@ func EncodeTime(e *xdr.Encoder, ns int64) {
 // DecodeTime reads an nfstime4; times that do not fit into 64 bits of nanoseconds are clamped.
 func DecodeTime(d *xdr.Decoder) int64 {
 	s, n := d.I64(), d.U32()
-	const limit = 1<<63/nanosPerSecond - 1
 	if n >= nanosPerSecond {
 		d.Fail(ErrInval)
 	}
-	s = max(-limit, min(limit, s))
-	return s*nanosPerSecond + int64(n)
+	return Nanoseconds(s, n)
+}
+
+// Nanoseconds returns a time in seconds and nanoseconds as one number, or the nearest that fits: from 1677 to 2262.
+func Nanoseconds(s int64, n uint32) int64 {
+	const limit = 1<<63/nanosPerSecond - 1
+	return max(-limit, min(limit, s))*nanosPerSecond + int64(n)
 }
 
 // EncodeID appends a numeric owner or group string, as AUTH_SYS clients use (RFC 8881 section 5.9).
