@@ -109,16 +109,23 @@ func loseFormerWriters(tx *state.Tx, index uint64, t *model.Task) {
 		return
 	}
 	for _, old := range collect(state.Tasks.By(&tx.Snapshot, "app", t.App)) {
-		if !old.Unreachable() {
+		if !old.Unreachable() && old.Status.State != model.TaskLost { // that may still run, too
 			continue
 		}
 		held := map[string][]model.Claim{}
 		for _, c := range Claims(&tx.Snapshot, old) {
 			held[c.Volume] = append(held[c.Volume], c)
 		}
-		if h := Holder(held, claims); h != nil {
+		if Holder(held, claims) == nil {
+			continue
+		}
+		if old.Unreachable() {
 			loseTask(tx, index, old, "task "+t.ID+" writes to its volume now", t.PlacedAt)
-			loseNeighbours(tx, index, old.Node, h.Volume, t)
+		}
+		for i, c := range claims {
+			if Holder(held, claims[i:i+1]) != nil {
+				loseNeighbours(tx, index, old.Node, c.Volume, t)
+			}
 		}
 	}
 }
