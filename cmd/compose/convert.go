@@ -126,6 +126,8 @@ type Machine struct {
 	// Older reports whether the cluster's protocol level is below 7. Then files have no owners, a tmpfs has no
 	// mode, and a job cannot write beside the one writer of a volume.
 	Older bool
+	// Scaled has the apps that run with several instances, in any environment, by Service.App.
+	Scaled map[string]bool
 	// Read returns a file. It fails for directories and for files that are too large for
 	// configuration.
 	Read func(path string) (File, error)
@@ -185,6 +187,9 @@ func Convert(l *Loaded, m Machine) (*Project, error) {
 	for _, name := range c.sorted() {
 		s := l.Services[name]
 		c.out.Services = append(c.out.Services, c.service(&s))
+	}
+	for i := range c.out.Services {
+		c.share(&c.out.Services[i])
 	}
 	if c.separated() {
 		c.warn("", "networks do not separate services here: every app can reach every other one")

@@ -32,10 +32,10 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 				continue
 			}
 			if v.Source == "" {
-				c.anonymous(s, v, o)
+				c.anonymous(s, v)
 				continue
 			}
-			spec.Volumes = append(spec.Volumes, model.VolumeMount{Name: c.volumeName(v.Source), Path: v.Target, ReadOnly: v.ReadOnly, Shared: !v.ReadOnly && c.shared(s, v.Source)})
+			spec.Volumes = append(spec.Volumes, model.VolumeMount{Name: c.volumeName(v.Source), Path: v.Target, ReadOnly: v.ReadOnly})
 		case types.VolumeTypeBind:
 			if c.bind(s, v, spec, o) && (v.Bind == nil || bool(v.Bind.CreateHostPath)) {
 				directories = append(directories, v.Source)
@@ -66,6 +66,7 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 // tmpfs converts a tmpfs with mount options.
 func (c *converter) tmpfs(s *types.ServiceConfig, dir, options string) model.Tmpfs {
 	mount := model.Tmpfs{Path: dir}
+	owned := strings.Contains(options, "id=") // it belongs to root all the same, so its mode would keep the user out
 	for option := range strings.SplitSeq(options, ",") {
 		var err error
 		switch key, value, _ := strings.Cut(option, "="); {
@@ -73,7 +74,7 @@ func (c *converter) tmpfs(s *types.ServiceConfig, dir, options string) model.Tmp
 			var n types.UnitBytes
 			err = n.DecodeMapstructure(value)
 			mount.Size = mebibytes(int64(n))
-		case key == "mode" && !c.machine.Older:
+		case key == "mode" && !c.machine.Older && (!owned || strings.HasSuffix(value, "7")):
 			var n uint64
 			n, err = strconv.ParseUint(value, 8, 12)
 			mount.Mode = uint32(n)
@@ -103,24 +104,35 @@ func (c *converter) volumeName(key string) string {
 	return c.out.Name + "-" + key + "-{env}"
 }
 
-// shared reports whether a service that writes to a volume must let others do so. Jobs do not count for a service that
-// stays: they may write beside it, and the cluster goes on keeping a second instance of it away.
-func (c *converter) shared(s *types.ServiceConfig, volume string) bool {
-	overlaps := s.Deploy != nil && s.Deploy.UpdateConfig != nil && s.Deploy.UpdateConfig.Order == "start-first"
-	job, others, staying := c.completes(s), false, false
-	for _, other := range c.Services {
-		if other.Name != s.Name && slices.ContainsFunc(other.Volumes, func(v types.ServiceVolumeConfig) bool { return v.Source == volume && !v.ReadOnly }) {
-			others, staying = true, staying || c.machine.Older || !c.completes(&other)
+// share marks the volumes to which a service must let others write, unless its extension has set them. Jobs do not count
+// for a service that stays: they may write beside it, and the cluster goes on keeping a second instance of it away.
+func (c *converter) share(s *Service) {
+	file := c.Services[s.Name]
+	if ext, _ := file.Extensions[Extension].(map[string]any); ext["volumes"] != nil {
+		return
+	}
+	overlaps := file.Deploy != nil && file.Deploy.UpdateConfig != nil && file.Deploy.UpdateConfig.Order == "start-first"
+	scaled := !s.Counted && c.machine.Scaled[s.App]
+	for i := range s.Spec.Volumes {
+		m := &s.Spec.Volumes[i]
+		if m.Name == "" || m.ReadOnly {
+			continue
 		}
+		others, staying := false, false
+		for _, other := range c.out.Services {
+			if other.Name != s.Name && slices.ContainsFunc(other.Spec.Volumes, func(o model.VolumeMount) bool { return o.Name == m.Name && !o.ReadOnly }) {
+				others, staying = true, staying || c.machine.Older || !other.Spec.Once
+			}
+		}
+		if staying && !s.Spec.Once {
+			c.warn(s.Name, "the volume at %s has several writers, so nothing keeps a second instance of a database away from it: add :ro where a service only reads", m.Path)
+		}
+		m.Shared = s.Spec.Instances > 1 || staying || others && (s.Spec.Once || overlaps || scaled)
 	}
-	if staying && !job {
-		c.warn(s.Name, "the volume %s has several writers, so nothing keeps a second instance of a database away from it: add :ro where a service only reads", volume)
-	}
-	return s.GetScale() > 1 || staying || others && (job || overlaps)
 }
 
-// anonymous converts a volume without a name. It is no mount of its own, unless nothing could be written there.
-func (c *converter) anonymous(s *types.ServiceConfig, v types.ServiceVolumeConfig, o *model.ContainerOptions) {
+// anonymous warns of a volume without a name. It gets no mount, which would hide the image's files.
+func (c *converter) anonymous(s *types.ServiceConfig, v types.ServiceVolumeConfig) {
 	dir, outer := path.Clean(v.Target), ""
 	for _, other := range s.Volumes {
 		if above := path.Clean(other.Target); other.Source != "" && strings.HasPrefix(dir, above+"/") {
@@ -131,12 +143,7 @@ func (c *converter) anonymous(s *types.ServiceConfig, v types.ServiceVolumeConfi
 	case outer != "":
 		c.warn(s.Name, "the volume at %s has no effect: it reads and writes there in what is mounted at %s, and does not see the image's files", dir, outer)
 	case s.ReadOnly && !v.ReadOnly:
-		c.warn(s.Name, "%s is a tmpfs, because of read_only: it begins empty, needs memory and is lost with each instance; give the volume a name to keep it", dir)
-		mount := model.Tmpfs{Path: dir}
-		if !c.machine.Older {
-			mount.Mode = 0o1777
-		}
-		o.Tmpfs = append(o.Tmpfs, mount)
+		c.warn(s.Name, "it cannot write to %s, because of read_only: give the volume a name, or make it a tmpfs; both begin empty", dir)
 	default:
 		c.warn(s.Name, "what it writes to %s is lost with each instance: give the volume a name to keep it", dir)
 	}

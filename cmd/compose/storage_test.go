@@ -19,10 +19,13 @@ func TestWhoSharesAVolume(t *testing.T) {
 		{name: "a job in an older cluster", other: job, older: true, shared: true, warns: true},
 		{name: "a job and replicas", db: "scale: 2", other: job, shared: true},
 		{name: "a job and no pause", db: "deploy: {update_config: {order: start-first}}", other: job, shared: true},
+		{name: "a job and instances of the extension", db: "x-appliance: {instances: 2}", other: job, shared: true},
+		{name: "scaled by hand", other: job, shared: true},
+		{name: "no job after all", other: `other: {image: x, restart: "no", volumes: ["data:/v"], x-appliance: {once: false}}`, shared: true, warns: true},
 		{name: "a sidecar", other: `other: {image: x, volumes: ["data:/v"]}`, shared: true, warns: true},
 	} {
-		dir := write(t, "compose.yaml", fmt.Sprintf(`{services: {db: {image: x, volumes: ["data:/v"], %s}, %s}, volumes: {data: {}}}`, c.db, c.other))
-		p, err := Convert(load(t, dir, "compose.yaml"), Machine{Older: c.older})
+		dir := write(t, "compose.yaml", fmt.Sprintf(`{name: p, services: {db: {image: x, volumes: ["data:/v"], %s}, %s}, volumes: {data: {}}}`, c.db, c.other))
+		p, err := Convert(load(t, dir, "compose.yaml"), Machine{Older: c.older, Scaled: map[string]bool{"p/db": c.name == "scaled by hand"}})
 		if err != nil {
 			t.Fatal(why(err))
 		}
@@ -67,14 +70,14 @@ services:
   web: {image: x, read_only: true, tmpfs: "/run:mode=1777", volumes: ["photos:/photos", "memory:/memory", "/cache", ".:/app", "/app/node_modules"]}
 volumes:
   photos: {driver_opts: {type: none, o: "bind,ro", device: /srv/no-such-photos}}
-  memory: {driver_opts: {type: tmpfs, device: tmpfs, o: "size=100m,uid=1000"}}
+  memory: {driver_opts: {type: tmpfs, device: tmpfs, o: "size=100m,uid=1000,mode=755"}}
 `)
 	spec := services["web"].Spec
-	want := []model.Tmpfs{{Path: "/memory", Size: 100}, {Path: "/cache", Mode: 0o1777}, {Path: "/run", Mode: 0o1777}}
+	want := []model.Tmpfs{{Path: "/memory", Size: 100}, {Path: "/run", Mode: 0o1777}}
 	if !spec.Volumes[0].ReadOnly || !reflect.DeepEqual(spec.Container.Tmpfs, want) {
 		t.Errorf("%+v, %+v", spec.Volumes, spec.Container.Tmpfs)
 	}
-	for _, text := range []string{"uid=1000 has no effect on the tmpfs /memory", "/cache is a tmpfs", "in what is mounted at /app,"} {
+	for _, text := range []string{"uid=1000 has no effect on the tmpfs /memory", "cannot write to /cache", "in what is mounted at /app,"} {
 		if !strings.Contains(fmt.Sprint(p.Warnings), text) {
 			t.Errorf("no %q in %q", text, p.Warnings)
 		}

@@ -104,8 +104,9 @@ type deployment struct {
 
 // deploy deploys one service, unless that would change nothing.
 func (d *deployment) deploy(ctx context.Context, s *compose.Service) error {
-	plan := d.Plans[s.Name]
+	plan, asked := d.Plans[s.Name], d.stages[s.Name].ask
 	if plan.Release != 0 && len(plan.Changes) == 0 && (plan.Stable || plan.Deployment != "") {
+		asked()
 		if plan.Deployment != "" {
 			return d.watch(ctx, s, plan.Deployment) // started by a command that was interrupted
 		}
@@ -122,14 +123,50 @@ func (d *deployment) deploy(ctx context.Context, s *compose.Service) error {
 		if req, err = d.request(s); err == nil {
 			err = d.API.Post(ctx, "/deploy", req, &acc)
 		}
+		if asked(); model.CodeOf(err) == model.CodeConflict && d.awaitWriters(ctx, s) {
+			err = d.API.Post(ctx, "/deploy", req, &acc)
+		}
 	}
-	if err != nil {
+	if asked(); err != nil {
 		return about(s, err)
 	}
 	d.mu.Lock()
 	d.Changed = append(d.Changed, s.Name)
 	d.mu.Unlock()
 	return d.watch(ctx, s, acc.Deployment)
+}
+
+// awaitWriters waits until the cluster was asked to deploy the other services that write to a volume of s, and reports
+// whether there are any. Their present releases may be its only writers. Those that need s are not waited for.
+func (d *deployment) awaitWriters(ctx context.Context, s *compose.Service) (waited bool) {
+	for i := range d.Services {
+		other := &d.Services[i]
+		if other.Name == s.Name || !writeTogether(s, other) || d.needs(other, s.Name) {
+			continue
+		}
+		select {
+		case <-d.stages[other.Name].asked:
+			waited = true
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return waited
+}
+
+func writeTogether(a, b *compose.Service) bool {
+	return slices.ContainsFunc(a.Spec.Volumes, func(m model.VolumeMount) bool {
+		return m.Name != "" && !m.ReadOnly && slices.ContainsFunc(b.Spec.Volumes, func(o model.VolumeMount) bool { return o.Name == m.Name && !o.ReadOnly })
+	})
+}
+
+// needs reports whether a service waits for another one, also by way of others.
+func (p *Project) needs(s *compose.Service, other string) bool {
+	return slices.ContainsFunc(s.Needs, func(n compose.Need) bool { return n.Service == other || p.needs(p.service(n.Service), other) })
+}
+
+func (p *Project) service(name string) *compose.Service {
+	return &p.Services[slices.IndexFunc(p.Services, func(s compose.Service) bool { return s.Name == name })]
 }
 
 // watch shows a deployment until it ends, and notes what the service has reached.
@@ -168,10 +205,14 @@ var conditions = []string{compose.Started, compose.Healthy, compose.Completed}
 type stages struct {
 	channels []chan struct{}
 	reached  int // how many are closed
+
+	asked chan struct{} // closed when the cluster has got the service's release, or refused it
+	ask   func()        // closes it, once
 }
 
 func newStages() *stages {
-	s := &stages{}
+	s := &stages{asked: make(chan struct{})}
+	s.ask = sync.OnceFunc(func() { close(s.asked) })
 	for range conditions {
 		s.channels = append(s.channels, make(chan struct{}))
 	}
@@ -205,7 +246,7 @@ func (p *Project) Undo(ctx context.Context, show Show) (restored bool, err error
 	defer cancel()
 	var problems []error
 	for _, name := range slices.Backward(p.Changed) {
-		back, err := p.restore(ctx, &p.Services[slices.IndexFunc(p.Services, func(s compose.Service) bool { return s.Name == name })], show)
+		back, err := p.restore(ctx, p.service(name), show)
 		restored = restored || back
 		problems = append(problems, err)
 	}

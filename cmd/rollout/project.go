@@ -105,7 +105,12 @@ func visitors(st *api.Status) string {
 
 // machine returns what the project may use of this machine.
 func machine(local bool, st *api.Status) compose.Machine {
-	m := compose.Machine{Read: compose.ReadFile, Older: st.Level < command.LevelJobsShare}
+	m := compose.Machine{Read: compose.ReadFile, Older: st.Level < command.LevelJobsShare, Scaled: map[string]bool{}}
+	for _, a := range st.Apps {
+		if a.Instances > 1 {
+			m.Scaled[strings.TrimPrefix(a.ID, "/"+a.Env+"/")] = true
+		}
+	}
 	agents := slices.DeleteFunc(slices.Clone(st.Nodes), func(n api.NodeView) bool { return !n.RunsApps() })
 	if local && slices.ContainsFunc(agents, func(n api.NodeView) bool { return n.Name == st.Node }) {
 		m.Node, m.Alone = st.Node, len(agents) == 1

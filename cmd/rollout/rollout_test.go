@@ -7,6 +7,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"appliance/cmd/compose"
 	"appliance/node/api"
@@ -19,6 +20,7 @@ type cluster struct {
 	requests []string // "plan db", "deploy db", "stop db"
 	secrets  uint64   // version of all secrets
 	fails    string
+	alone    string // its present release is the only writer of the volumes
 	// started is called when the instance of a service runs, and is not healthy yet.
 	started func(service string)
 }
@@ -44,6 +46,11 @@ func (c *cluster) Post(_ context.Context, _ string, in, out any) error {
 		if in.Plan {
 			c.note("plan", name)
 			return nil
+		}
+		if name == c.alone {
+			time.Sleep(time.Second)
+		} else if c.alone != "" && c.count("deploy "+c.alone) == 0 {
+			return model.Errorf(model.CodeConflict, "another app writes to the volume")
 		}
 		c.note("deploy", name)
 		out.(*api.Accepted).Deployment = name
@@ -141,5 +148,24 @@ func TestServicesArePlannedAgainOnlyForNewSecrets(t *testing.T) {
 		if got := p.Services[1].Spec.Labels["secret/shop-password"]; got != map[uint64]string{1: "1", 2: "2"}[version] {
 			t.Errorf("the label names version %q", got)
 		}
+	}
+}
+
+// A volume gets a second writer. The first one must agree before, which it cannot if it waits for the second.
+func TestSecondWriterWaitsForTheFirst(t *testing.T) {
+	for _, needed := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			c := &cluster{secrets: 1, alone: "web"}
+			p := shop(t, c, compose.Started)
+			for i := range p.Services {
+				p.Services[i].Spec.Volumes = []model.VolumeMount{{Name: "data", Path: "/data", Shared: true}}
+				if !needed {
+					p.Services[i].Needs = nil
+				}
+			}
+			if _, err := p.Deploy(t.Context(), ignore); (err != nil) != needed {
+				t.Errorf("needed %v: %v, %q", needed, err, c.requests)
+			}
+		})
 	}
 }
