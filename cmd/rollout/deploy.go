@@ -136,9 +136,14 @@ func (d *deployment) deploy(ctx context.Context, s *compose.Service) error {
 	return d.watch(ctx, s, acc.Deployment)
 }
 
+// writersTime limits awaitWriters: the others may need a service that waits there, too.
+const writersTime = 2 * time.Minute
+
 // awaitWriters waits until the cluster was asked to deploy the other services that write to a volume of s, and reports
 // whether there are any. Their present releases may be its only writers. Those that need s are not waited for.
 func (d *deployment) awaitWriters(ctx context.Context, s *compose.Service) (waited bool) {
+	ctx, cancel := context.WithTimeout(ctx, writersTime)
+	defer cancel()
 	for i := range d.Services {
 		other := &d.Services[i]
 		if other.Name == s.Name || !writeTogether(s, other) || d.needs(other, s.Name) {

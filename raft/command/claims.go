@@ -124,7 +124,7 @@ func loseFormerWriters(tx *state.Tx, index uint64, t *model.Task) {
 		}
 		for i, c := range claims {
 			if Holder(held, claims[i:i+1]) != nil {
-				loseNeighbours(tx, index, old.Node, c.Volume, t)
+				loseNeighbours(tx, index, old, c.Volume, t)
 			}
 		}
 	}
@@ -135,12 +135,13 @@ const levelFenceNode = 7
 
 // loseNeighbours declares the other users of a volume on the node of its former writer lost. They share one mount, so
 // with them the writer would be admitted again.
-func loseNeighbours(tx *state.Tx, index uint64, node, volume string, next *model.Task) {
+func loseNeighbours(tx *state.Tx, index uint64, old *model.Task, volume string, next *model.Task) {
 	if ClusterLevel(&tx.Snapshot) < levelFenceNode {
 		return
 	}
-	for _, t := range collect(state.Tasks.By(&tx.Snapshot, "node", node)) {
-		if t.Unreachable() && slices.ContainsFunc(Claims(&tx.Snapshot, t), func(c model.Claim) bool { return c.Volume == volume }) {
+	for _, t := range collect(state.Tasks.By(&tx.Snapshot, "node", old.Node)) {
+		returned := !old.Live() && t.UnreachableAt.After(old.Status.At) // then the node has stopped the writer
+		if t.Unreachable() && !returned && slices.ContainsFunc(Claims(&tx.Snapshot, t), func(c model.Claim) bool { return c.Volume == volume }) {
 			loseTask(tx, index, t, "task "+next.ID+" writes to its volume now", next.PlacedAt)
 		}
 	}
