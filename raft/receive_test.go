@@ -25,7 +25,10 @@ type follower struct {
 	addr   hraft.ServerAddress
 }
 
-func newFollower(t *testing.T) *follower {
+func newFollower(t *testing.T) *follower { return newFollowerWith(t, http.DefaultClient) }
+
+// newFollowerWith is newFollower with a client for its calls to other masters.
+func newFollowerWith(t *testing.T, client *http.Client) *follower {
 	dial := func(ctx context.Context, addr string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", addr)
 	}
@@ -41,7 +44,7 @@ func newFollower(t *testing.T) *follower {
 	f.addr = hraft.ServerAddress(ln.Addr().String())
 	var err error
 	f.node, err = Open(Config{ID: "f", Addr: string(f.addr), Files: storage.Files{Dir: t.TempDir()}, Replica: NewReplica(f.sm), Listener: ln, Dial: dial,
-		Client: http.DefaultClient, Log: slog.New(slog.DiscardHandler)})
+		Client: client, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -101,7 +101,10 @@ func (n *Node) replaceDeadLeader(ctx context.Context) error {
 func (n *Node) replaceSilentLeader(ctx context.Context) error {
 	id, _ := n.Leader()
 	last := n.raft.LastContact()
-	if n.raft.State() != hraft.Follower || last.IsZero() || n.contact.overdue() < 0 || n.trans.deferElection.Load() {
+	// A heartbeat beside raft's main loop can give a candidate a leader. It would then refuse all pre-votes, for ever.
+	state := n.raft.State()
+	follows := state == hraft.Follower || state == hraft.Candidate && id != ""
+	if !follows || last.IsZero() || n.contact.overdue() < 0 || n.trans.deferElection.Load() {
 		return nil
 	}
 	// Another node is a candidate: it may win, perhaps with the vote of this node, which is just being stored. If it lacks
