@@ -57,8 +57,8 @@ func (p *Prober) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	slots := make(chan struct{}, maxAttempts)
+	gossipChanged := p.Gossip.Changed() // kept until it is closed: gossip often changes at the very time of a check
 	for ctx.Err() == nil {
-		gossipChanged := p.Gossip.Changed() // before the check, to miss nothing
 		for id, addr := range p.check() {
 			if p.begin(id) {
 				wg.Go(func() { p.watch(ctx, id, addr, slots) })
@@ -67,6 +67,7 @@ func (p *Prober) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 		case <-gossipChanged:
+			gossipChanged = p.Gossip.Changed()
 			p.notify()
 		case <-time.After(sleep.Next(checkEvery)):
 		}

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"appliance/raft/sleep"
 	"appliance/sched"
 )
 
@@ -147,5 +148,30 @@ func TestLateMachinesAreProbedBeforeGossipDecides(t *testing.T) {
 		}
 		cancel()
 		wg.Wait()
+	})
+}
+
+// The timers of gossip and of the checks end at the same times. The scheduler must hear of a death all the same.
+func TestChangeAtTheTimeOfACheckIsAnnounced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := &fakeGossip{dead: map[string]bool{}, changed: make(chan struct{})}
+		p := &Prober{Gossip: h, Nodes: func() map[string]string { return nil }}
+		ctx, cancel := context.WithCancel(t.Context())
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		defer cancel()
+		wg.Go(func() { p.Run(ctx) })
+		for i := range 1000 {
+			synctest.Wait()
+			changed := p.Changed()
+			time.Sleep(sleep.Next(checkEvery))
+			h.set("a", i%2 == 0)
+			synctest.Wait()
+			select {
+			case <-changed:
+			default:
+				t.Fatalf("change %d was not announced", i)
+			}
+		}
 	})
 }
