@@ -18,6 +18,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// withFiles writes the files of a container, and returns what the runtime gets.
+func withFiles(t *testing.T, c *container) runtime.ContainerSpec {
+	t.Helper()
+	secrets, err := c.secretMounts(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	spec, err := c.complete(secrets)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return spec
+}
+
 func TestFilesOfTheAppFile(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SecretDir: needs.Disk(t, "1m"), Secrets: func(context.Context, string) (map[string][]byte, error) {
 		return map[string][]byte{"db": []byte("s3cret")}, nil
@@ -29,14 +43,7 @@ func TestFilesOfTheAppFile(t *testing.T) {
 			{Content: "in memory", Path: "/run/secrets/text"},
 			{Content: "#!/bin/sh\n", Path: "/docker-entrypoint-initdb.d/a.sh", Mode: 0o555},
 		}}}}
-	secrets, err := c.secretMounts(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	spec, err := c.complete(secrets)
-	if err != nil {
-		t.Fatal(err)
-	}
+	spec := withFiles(t, c)
 	if !reflect.DeepEqual(spec.Wrap, []string{initPath}) { // no secret is a variable
 		t.Errorf("the app runs below %v", spec.Wrap)
 	}
@@ -78,14 +85,7 @@ func TestFilesHaveTheirOwners(t *testing.T) {
 		{Secret: "key", Path: "/key", UID: new(uint32(999))},
 		{Content: "text", Path: "/text", UID: new(uint32(0)), GID: new(uint32(70))},
 	}}}}
-	secrets, err := c.secretMounts(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	spec, err := c.complete(secrets)
-	if err != nil {
-		t.Fatal(err)
-	}
+	spec := withFiles(t, c)
 	got := map[string][2]uint32{}
 	for _, m := range spec.Mounts {
 		var st unix.Stat_t
