@@ -32,7 +32,8 @@ func (v *Service) Snapshot(ctx context.Context, of string) (string, error) {
 	return name, v.clone(ctx, of, name, false, func(source model.Volume) *model.Volume { return &source })
 }
 
-// Import is Snapshot for what Backup has written at some time. The original need not exist any more.
+// Import is Snapshot for what Backup has written at some time. The original need not exist any more. It fails with
+// CodeConflict if a volume has the resulting name.
 func (v *Service) Import(ctx context.Context, of *model.Volume, at time.Time, in io.Reader) (string, error) {
 	name := snapshotName(of.Name, at)
 	if state.Volumes.Get(v.Store.Snapshot(), name) != nil {
