@@ -7,6 +7,8 @@ import (
 	"net"
 	"net/http"
 	"time"
+
+	"appliance/node/api"
 )
 
 // Limits of the HTTP servers of all APIs. Requests have no time limit, because of
@@ -19,7 +21,7 @@ const (
 )
 
 func (n *Node) httpServer(h http.Handler) *http.Server {
-	return &http.Server{Handler: n.forUsers(h), ReadHeaderTimeout: headTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeader,
+	return &http.Server{Handler: api.Duplex(n.forUsers(h)), ReadHeaderTimeout: headTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeader,
 		ErrorLog: slog.NewLogLogger(n.log.Handler(), slog.LevelDebug)}
 }
 

@@ -2,17 +2,26 @@ package cli
 
 import (
 	"bytes"
+	"context"
+	"crypto/rand"
 	"encoding/json"
 	"io"
+	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"appliance/node/access"
 	"appliance/node/api"
+	"appliance/node/readiness"
+	"appliance/node/shell"
 	"appliance/raft/model"
 	"appliance/raft/wire"
+	"appliance/sched/runtime"
 )
 
 // A response that may be outdated causes one warning on standard error.
@@ -129,5 +138,92 @@ func TestStreamEndsWithItsFailure(t *testing.T) {
 	defer body.Close()
 	if text, err := io.ReadAll(body); string(text) != "line" || model.CodeOf(err) != model.CodeUnavailable {
 		t.Errorf("%q, %v", text, err)
+	}
+}
+
+// typist types a key every few milliseconds, without end.
+type typist struct{}
+
+func (typist) Read([]byte) (int, error) {
+	time.Sleep(5 * time.Millisecond)
+	return 1, nil
+}
+
+// slowScreen takes output later than a node has sent all of it.
+type slowScreen struct{ bytes.Buffer }
+
+func (s *slowScreen) Write(p []byte) (int, error) {
+	time.Sleep(20 * time.Millisecond)
+	return s.Buffer.Write(p)
+}
+
+// The result of a command arrives although its input goes on, and so does a refusal; also through other nodes.
+func TestAnswerBeforeTheEndOfInput(t *testing.T) {
+	const size = 80 << 10
+	refusal := model.Errorf(model.CodeNotFound, "there is no such task")
+	node := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		err := shell.Answer(w, r, func(_ context.Context, _ shell.Command, spec runtime.ExecSpec) (int, error) {
+			_, err := spec.Stdout.Write(make([]byte, size))
+			return 3, err
+		})
+		if err != nil {
+			t.Error(err)
+		}
+	})
+	refuser := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { api.Refuse(w, refusal) })
+	remote := func(h http.Handler) (string, *http.Client) {
+		srv := httptest.NewUnstartedServer(h)
+		srv.EnableHTTP2 = true
+		srv.StartTLS()
+		t.Cleanup(srv.Close)
+		return srv.Listener.Addr().String(), srv.Client()
+	}
+	master := func(h http.Handler) http.Handler {
+		addr, client := remote(h)
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			shell.Forward(w, r, func(ctx context.Context, body io.Reader) (*http.Response, error) {
+				return shell.Post(ctx, client, &model.Node{Addr: addr}, "/", body)
+			})
+		})
+	}
+	agent := func(h http.Handler) http.Handler {
+		addr, client := remote(h)
+		f := access.NewForwarder(func() []string { return []string{addr} }, client, readiness.Refuse, slog.New(slog.DiscardHandler))
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { f.Serve(w, r, "") })
+	}
+	for _, c := range []struct {
+		name    string
+		handler http.Handler
+		refused bool
+	}{
+		{"own node", node, false}, {"master", master(node), false}, {"agent", agent(master(node)), false},
+		{"refused", refuser, true}, {"refused behind an agent", agent(refuser), true},
+	} {
+		for network, at := range map[string][2]string{"unix": {"unix://", filepath.Join(t.TempDir(), "s")}, "tcp": {"http://", "127.0.0.1:0"}} {
+			t.Run(c.name+" by "+network, func(t *testing.T) {
+				ln, err := net.Listen(network, at[1])
+				if err != nil {
+					t.Fatal(err)
+				}
+				srv := &httptest.Server{Listener: ln, Config: &http.Server{Handler: api.Duplex(c.handler)}}
+				srv.Start()
+				defer srv.Close()
+				client, err := NewClient(at[0]+ln.Addr().String(), "")
+				if err != nil {
+					t.Fatal(err)
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), 25*time.Second) // less than the server waits for the end of input
+				defer cancel()
+				silent, keys := io.Pipe()
+				defer keys.Close()
+				for _, in := range []io.Reader{nil, silent, typist{}, rand.Reader} {
+					var out slowScreen
+					code, err := client.exec(ctx, "task", shell.Command{Args: []string{"ls"}}, shell.Streams{In: in, Out: &out})
+					if c.refused && (err == nil || err.Error() != refusal.Error()) || !c.refused && (err != nil || code != 3 || out.Len() != size) {
+						t.Fatalf("input %T: exit code %d, %d bytes, %v", in, code, out.Len(), err)
+					}
+				}
+			})
+		}
 	}
 }

@@ -7,9 +7,12 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"strconv"
+	"strings"
 	"time"
 
 	"appliance/discovery"
+	"appliance/node/shell"
 	"appliance/raft/model"
 	"appliance/raft/state"
 )
@@ -178,7 +181,20 @@ func (s *Server) Handler() http.Handler {
 	s.mux.HandleFunc(Prefix+"/", func(w http.ResponseWriter, r *http.Request) {
 		fail(w, model.Errorf(model.CodeNotFound, "there is no %s %s", r.Method, r.URL.Path).Try("see the commands: appliance --help"))
 	})
-	return s.mux
+	return Duplex(s.mux)
+}
+
+// Duplex applies shell.Duplex to requests of this API whose body has no length, such as those of shell.Run. Handler does
+// that itself; a handler in front of it that may refuse or forward requests needs it, too.
+func Duplex(next http.Handler) http.Handler {
+	duplex := shell.Duplex(next)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.ContentLength < 0 && strings.HasPrefix(r.URL.Path, Prefix+"/") {
+			duplex.ServeHTTP(w, r)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 // get mounts a handler for reading, see current.
@@ -271,6 +287,7 @@ func answer(w http.ResponseWriter, status int, v any) error {
 		return err
 	}
 	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Content-Length", strconv.Itoa(len(raw)+1)) // see shell.Duplex
 	w.WriteHeader(status)
 	_, err = w.Write(append(raw, '\n'))
 	return err

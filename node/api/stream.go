@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"appliance/node/shell"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
 	"appliance/raft/state"
@@ -159,7 +158,6 @@ func (b *begun) Write(p []byte) (int, error) {
 
 // exec needs the permission to deploy: whoever has that can read the same secrets and change the same data anyway.
 func (s *Server) exec(w http.ResponseWriter, r *http.Request) error {
-	shell.Duplex(w, r)
 	t := state.Tasks.Get(s.Store.Snapshot(), r.PathValue("task"))
 	if t == nil {
 		return model.Errorf(model.CodeNotFound, "there is no task %s", r.PathValue("task")).Try("list them with: appliance ps")

@@ -91,7 +91,6 @@ func (s *Server) volumeRoutes() {
 
 // volumeFiles lists or copies files of a volume. It needs an operator, as everything that reads volumes as a whole.
 func (s *Server) volumeFiles(w http.ResponseWriter, r *http.Request) error {
-	shell.Duplex(w, r)
 	if err := requireEncrypted(r); err != nil {
 		return err
 	}

@@ -47,7 +47,7 @@ func (s *Server) Exec(w http.ResponseWriter, r *http.Request, t *model.Task) err
 
 // Forward answers a request that Run has sent with the answer of another node.
 func Forward(w http.ResponseWriter, r *http.Request, send func(ctx context.Context, body io.Reader) (*http.Response, error)) {
-	answer := open(w, r)
+	answer := open(w)
 	resp, err := send(r.Context(), r.Body)
 	if err != nil {
 		answer.refuse(err)

@@ -101,7 +101,7 @@ func read(from io.Reader) (kind, []byte, error) {
 }
 
 // Answer handles a request that Run has sent: it executes the command by run, and ends it when the caller is gone. An
-// error of run is sent to the caller.
+// error of run is sent to the caller. With HTTP/1 the handler must be wrapped by Duplex.
 func Answer(w http.ResponseWriter, r *http.Request, run func(context.Context, Command, runtime.ExecSpec) (int, error)) error {
 	k, data, err := read(r.Body)
 	var c Command
@@ -111,22 +111,39 @@ func Answer(w http.ResponseWriter, r *http.Request, run func(context.Context, Co
 	if err != nil || len(c.Args) == 0 && c.Do != ActionStats {
 		return model.Errorf(model.CodeInvalid, "the request names no command").Because("%v", err).Try("use the same version of appliance here and there")
 	}
-	open(w, r).serve(r.Context(), c, r.Body, run)
+	open(w).serve(r.Context(), c, r.Body, run)
 	return nil
 }
 
-// Duplex lets a handler answer a request of Run before the end of its input, also with an error. HTTP/2 always can. A
-// connection of HTTP/1 is closed afterwards: net/http panics at the next request if the body has ended after the handler.
-func Duplex(w http.ResponseWriter, r *http.Request) {
-	if r.ProtoMajor == 1 {
-		_ = http.NewResponseController(w).EnableFullDuplex()
+// lingerTime limits how long input is discarded after the answer.
+const lingerTime = 30 * time.Second
+
+// Duplex lets a handler answer a request of Run before the end of its input, as HTTP/2 always can. The caller must be able
+// to tell the end of the answer without the end of the response: by its last frame, or by Content-Length.
+//
+// A connection of HTTP/1 stays open until the caller has ended its input (RFC 9112, 9.6). If it were closed before, the
+// caller's next write would fail, and net/http would report that instead of the answer. It is not used again: net/http
+// panics at the next request if the body has ended after the handler.
+func Duplex(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.ProtoMajor != 1 {
+			next.ServeHTTP(w, r)
+			return
+		}
+		rc := http.NewResponseController(w)
+		_ = rc.EnableFullDuplex()
 		w.Header().Set("Connection", "close")
-	}
+		inner := *r
+		inner.Body = io.NopCloser(r.Body) // a client that forwards it closes it
+		next.ServeHTTP(w, &inner)
+		_ = rc.Flush()
+		_ = rc.SetReadDeadline(time.Now().Add(lingerTime))
+		_, _ = io.Copy(io.Discard, r.Body) // an error means that the caller is gone
+	})
 }
 
 // open begins the response to a request whose body is still being received.
-func open(w http.ResponseWriter, r *http.Request) *frames {
-	Duplex(w, r)
+func open(w http.ResponseWriter) *frames {
 	rc := http.NewResponseController(w)
 	_ = rc.SetReadDeadline(time.Time{})  // a user at a terminal may pause for any time
 	_ = rc.SetWriteDeadline(time.Time{}) // and so may the command

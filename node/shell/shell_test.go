@@ -21,11 +21,11 @@ const readTimeout = 2 * time.Second
 
 // server answers each request by a command, as a node does, over HTTP/1.1 or 2.
 func server(t *testing.T, http2 bool, run func(context.Context, Command, runtime.ExecSpec) (int, error)) *httptest.Server {
-	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	srv := httptest.NewUnstartedServer(Duplex(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if err := Answer(w, r, run); err != nil {
 			t.Error(err)
 		}
-	}))
+	})))
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(!http2)
 	protocols.SetUnencryptedHTTP2(http2)

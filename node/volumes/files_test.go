@@ -25,11 +25,11 @@ import (
 
 // filesOf returns what runs actions on the files of a volume.
 func filesOf(t *testing.T, v *Service, name string) func(do shell.Action, path string, in io.Reader) (string, error) {
-	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	s := httptest.NewServer(shell.Duplex(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if err := v.Files(w, r, state.Volumes.Get(v.Store.Snapshot(), name), shell.Action(strings.Trim(r.URL.Path, "/"))); err != nil {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 		}
-	}))
+	})))
 	t.Cleanup(s.Close)
 	return func(do shell.Action, path string, in io.Reader) (string, error) {
 		var out bytes.Buffer
