@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -157,7 +158,7 @@ func (s *slowScreen) Write(p []byte) (int, error) {
 	return s.Buffer.Write(p)
 }
 
-// The result of a command arrives although its input goes on, and so does a refusal; also through other nodes.
+// The result of a command arrives although its input goes on, and so does a failure; also through other nodes.
 func TestAnswerBeforeTheEndOfInput(t *testing.T) {
 	const size = 80 << 10
 	refusal := model.Errorf(model.CodeNotFound, "there is no such task")
@@ -171,6 +172,15 @@ func TestAnswerBeforeTheEndOfInput(t *testing.T) {
 		}
 	})
 	refuser := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { api.Refuse(w, refusal) })
+	dying := func(after int) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			if after > 0 {
+				_, _ = wire.Flushing(w).Write(make([]byte, after))
+			}
+			time.Sleep(20 * time.Millisecond)
+			panic(http.ErrAbortHandler)
+		})
+	}
 	remote := func(h http.Handler) (string, *http.Client) {
 		srv := httptest.NewUnstartedServer(h)
 		srv.EnableHTTP2 = true
@@ -194,10 +204,12 @@ func TestAnswerBeforeTheEndOfInput(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		handler http.Handler
-		refused bool
+		failure string
 	}{
-		{"own node", node, false}, {"master", master(node), false}, {"agent", agent(master(node)), false},
-		{"refused", refuser, true}, {"refused behind an agent", agent(refuser), true},
+		{"own node", node, ""}, {"master", master(node), ""}, {"agent", agent(master(node)), ""},
+		{"refused", refuser, refusal.What}, {"refused behind a master", master(refuser), refusal.What}, {"refused behind an agent", agent(refuser), refusal.What},
+		{"lost at once behind a master", master(dying(0)), "does not answer"}, {"lost at once behind an agent", agent(dying(0)), "no master answers"},
+		{"lost in a frame behind a master", master(dying(3)), "was lost"}, {"lost in a frame behind an agent", agent(dying(3)), "appliance"},
 	} {
 		for network, at := range map[string][2]string{"unix": {"unix://", filepath.Join(t.TempDir(), "s")}, "tcp": {"http://", "127.0.0.1:0"}} {
 			t.Run(c.name+" by "+network, func(t *testing.T) {
@@ -219,7 +231,7 @@ func TestAnswerBeforeTheEndOfInput(t *testing.T) {
 				for _, in := range []io.Reader{nil, silent, typist{}, rand.Reader} {
 					var out slowScreen
 					code, err := client.exec(ctx, "task", shell.Command{Args: []string{"ls"}}, shell.Streams{In: in, Out: &out})
-					if c.refused && (err == nil || err.Error() != refusal.Error()) || !c.refused && (err != nil || code != 3 || out.Len() != size) {
+					if ctx.Err() != nil || !strings.Contains(fmt.Sprint(err), c.failure) || c.failure == "" && (err != nil || code != 3 || out.Len() != size) {
 						t.Fatalf("input %T: exit code %d, %d bytes, %v", in, code, out.Len(), err)
 					}
 				}

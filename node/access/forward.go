@@ -10,6 +10,7 @@ import (
 	"net/http/httputil"
 	"strings"
 
+	"appliance/node/shell"
 	"appliance/raft/model"
 )
 
@@ -82,8 +83,11 @@ func (a anyMaster) RoundTrip(r *http.Request) (*http.Response, error) {
 		trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { sent = true }}
 		out := r.Clone(httptrace.WithClientTrace(r.Context(), trace))
 		out.URL.Scheme, out.URL.Host = "https", addr
-		if r.Body != nil && r.Body != http.NoBody {
-			out.Body = io.NopCloser(r.Body) // the proxy closes it
+		switch { // the proxy closes the body, not the attempt
+		case r.ContentLength < 0:
+			out.Body = shell.Interruptible(r.Body)
+		case r.Body != nil && r.Body != http.NoBody:
+			out.Body = io.NopCloser(r.Body)
 		}
 		var resp *http.Response
 		if resp, err = a.next.RoundTrip(out); err == nil {

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"sync"
 
 	"appliance/raft/model"
 	"appliance/raft/state"
@@ -48,13 +49,45 @@ func (s *Server) Exec(w http.ResponseWriter, r *http.Request, t *model.Task) err
 // Forward answers a request that Run has sent with the answer of another node.
 func Forward(w http.ResponseWriter, r *http.Request, send func(ctx context.Context, body io.Reader) (*http.Response, error)) {
 	answer := open(w)
-	resp, err := send(r.Context(), r.Body)
+	resp, err := send(r.Context(), Interruptible(r.Body))
 	if err != nil {
 		answer.refuse(err)
 		return
 	}
 	defer resp.Body.Close()
-	_, _ = io.Copy(answer.to, resp.Body) // an error means that the caller or the node is gone
+	for {
+		k, data, err := read(resp.Body)
+		if err != nil {
+			answer.refuse(lost(err)) // the caller waits for a last frame
+			return
+		}
+		if answer.write(k, data) != nil || k == exitCode || k == failure {
+			return
+		}
+	}
+}
+
+// Interruptible returns in as the body of a request whose Close ends a Read that waits. The HTTP/2 client of net/http
+// reports neither a failure nor the end of a response before that Read has returned, and a user may type nothing for
+// hours. From the first Read on a goroutine reads in, until a read fails or returns after Close.
+func Interruptible(in io.Reader) io.ReadCloser {
+	r, w := io.Pipe()
+	return &interruptible{r, sync.OnceFunc(func() {
+		go func() {
+			_, err := io.Copy(w, in)
+			w.CloseWithError(err)
+		}()
+	})}
+}
+
+type interruptible struct {
+	*io.PipeReader
+	start func()
+}
+
+func (b *interruptible) Read(p []byte) (int, error) {
+	b.start()
+	return b.PipeReader.Read(p)
 }
 
 // post sends the request of Run to the node of a task.

@@ -133,12 +133,16 @@ func Duplex(next http.Handler) http.Handler {
 		rc := http.NewResponseController(w)
 		_ = rc.EnableFullDuplex()
 		w.Header().Set("Connection", "close")
-		inner := *r
-		inner.Body = io.NopCloser(r.Body) // a client that forwards it closes it
-		next.ServeHTTP(w, &inner)
-		_ = rc.Flush()
-		_ = rc.SetReadDeadline(time.Now().Add(lingerTime))
-		_, _ = io.Copy(io.Discard, r.Body) // an error means that the caller is gone
+		var wait time.Duration
+		defer func() { // also if the handler aborts: net/http would wait for more input before it closes
+			if rc.SetReadDeadline(time.Now().Add(wait)) == nil {
+				_, _ = io.Copy(io.Discard, r.Body)
+			}
+		}()
+		next.ServeHTTP(w, r)
+		if rc.Flush() == nil {
+			wait = lingerTime
+		}
 	})
 }
 
@@ -280,14 +284,19 @@ func (f *frames) writeSizes(sizes <-chan runtime.WindowSize) {
 	}
 }
 
+// lost is the error for an answer that ends before its last frame.
+func lost(why error) error {
+	return model.Errorf(model.CodeUnavailable, "the connection to the command was lost").Because("%v", why).
+		Try("see whether the instance and its node still run: appliance ps")
+}
+
 // receiveOutput forwards the output from the response's body and returns the exit code of the command.
 func receiveOutput(body io.Reader, s Streams) (code int, err error) {
 	for {
 		k, data, err := read(body)
 		switch {
 		case err != nil:
-			return 0, model.Errorf(model.CodeUnavailable, "the connection to the command was lost").Because("%v", err).
-				Try("see whether the instance and its node still run: appliance ps")
+			return 0, lost(err)
 		case k == output:
 			_, err = s.Out.Write(data)
 		case k == errorOut:
