@@ -274,6 +274,11 @@ func (c *Client) sleep(by Caller, d time.Duration) error {
 
 // acquire adds an element to a semaphore. It returns EINTR if the caller is killed before, or ErrClosed.
 func (c *Client) acquire(by Caller, sem chan struct{}) error {
+	select {
+	case sem <- struct{}{}: // also for a killed caller
+		return nil
+	default:
+	}
 	for signal, poll := by.C, (<-chan time.Time)(nil); ; signal, poll = nil, time.After(fatalPoll) {
 		select {
 		case sem <- struct{}{}:

@@ -39,6 +39,7 @@ type File struct {
 	pending []*pendingWrite
 	failed  map[string]bool          // owners to whom lost data has not been reported yet
 	killed  map[string]chan struct{} // owners whose locks are uncertain, see Release; closed when they are released
+	turns   map[string]*turn         // owners that change their locks on the server now
 	spoiled bool                     // data of anybody is lost, and that has not been reported yet
 	losses  uint64                   // how often that has happened
 
@@ -76,7 +77,7 @@ func (c *Client) file(fileid uint64, fh []byte) *File {
 	f := c.files[fileid]
 	if f == nil {
 		f = &File{c: c, fileid: fileid, fh: fh, locks: map[string]*heldLocks{}, failed: map[string]bool{}, killed: map[string]chan struct{}{},
-			committing: make(chan struct{}, 1)}
+			turns: map[string]*turn{}, committing: make(chan struct{}, 1)}
 		c.files[fileid] = f
 	}
 	f.users++

@@ -64,6 +64,39 @@ func (f *File) noteLock(owner string, rng lockrange.Range) func(*results) error 
 	}
 }
 
+// turn orders the threads of one lock owner.
+type turn struct {
+	taken   chan struct{} // has an element while one of them changes locks
+	threads int           // guarded by File.mu
+}
+
+// inTurn returns a function that calls change when no other thread of the owner changes its locks. Replies to concurrent
+// requests could be recorded in another order than the server's, and a lock would stay there that this host does not know.
+func (f *File) inTurn(by Caller, owner string, change func() error) func() error {
+	return func() error {
+		f.mu.Lock()
+		t := f.turns[owner]
+		if t == nil {
+			t = &turn{taken: make(chan struct{}, 1)}
+			f.turns[owner] = t
+		}
+		t.threads++
+		f.mu.Unlock()
+		defer func() {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			if t.threads--; t.threads == 0 {
+				delete(f.turns, owner)
+			}
+		}()
+		if err := f.c.acquire(by, t.taken); err != nil {
+			return err
+		}
+		defer func() { <-t.taken }()
+		return change()
+	}
+}
+
 // lock acquires a byte-range lock, or returns EAGAIN if there is a conflicting one. An owner that
 // has lost a lock must release it first.
 func (f *File) lock(by Caller, owner string, r lockrange.Range) error {

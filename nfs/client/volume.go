@@ -181,7 +181,8 @@ func (f *File) Lock(by Caller, owner string, r lockrange.Range) error {
 	if err := f.awaitRelease(by, owner); err != nil {
 		return err
 	}
-	return do0(f.c, by, func(*delegation) error { return f.lockHere(owner, r) }, func() error { return f.lock(by, owner, r) })
+	return do0(f.c, by, func(*delegation) error { return f.lockHere(owner, r) },
+		f.inTurn(by, owner, func() error { return f.lock(by, owner, r) }))
 }
 
 // LockWait acquires a lock and waits until it is free. Any signal interrupts the wait.
@@ -200,7 +201,8 @@ func (f *File) LockWait(by Caller, owner string, r lockrange.Range) error {
 // Unlock releases a range. Data is committed first, because the next holder must see it even if the
 // server restarts meanwhile.
 func (f *File) Unlock(by Caller, owner string, r lockrange.Range) error {
-	return do0(f.c, by, func(*delegation) error { f.unlockHere(owner, r); return nil }, func() error { return f.unlockRange(by, owner, r) })
+	return do0(f.c, by, func(*delegation) error { f.unlockHere(owner, r); return nil },
+		f.inTurn(by, owner, func() error { return f.unlockRange(by, owner, r) }))
 }
 
 // Release releases all locks of an owner and its state on the server, and returns an error
@@ -229,7 +231,7 @@ func (f *File) releaseNow(by Caller, owner string) error {
 			return err
 		}
 		return f.failure(by, false)
-	}, func() error { return f.release(by, owner) })
+	}, f.inTurn(by, owner, func() error { return f.release(by, owner) }))
 }
 
 // TestLock returns a lock of another owner that conflicts with r.

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -108,6 +109,33 @@ func TestKilledProcessKeepsNoLock(t *testing.T) {
 			})
 		}
 	}
+}
+
+// One thread of a process locks a file while another unlocks or closes it. After the last close no lock is left.
+func TestThreadsLeaveNoLock(t *testing.T) {
+	shared(t, func(r *rig, _ *host, f *nfsclient.File) {
+		other := r.file(r.client("b"), "f")
+		for round := range 1000 {
+			r.lock(f, nil)
+			var threads sync.WaitGroup
+			for _, change := range []func() error{
+				func() error { return f.Lock(never, "o", whole) },
+				func() error { return f.Unlock(never, "o", whole) },
+				func() error { return f.Release(never, "o") },
+			} {
+				threads.Go(func() {
+					if err := change(); err != nil {
+						t.Errorf("round %d: %v", round, err)
+					}
+				})
+			}
+			threads.Wait()
+			must(t, f.Release(never, "o"))
+			if held, conflict, err := other.TestLock(never, "o", whole); conflict || err != nil {
+				t.Fatalf("round %d: %+v is left: %v", round, held, err)
+			}
+		}
+	})
 }
 
 // A write without fsync is not sent again long after, over the data of another host.
