@@ -23,7 +23,7 @@ func (s *Server) mayLeave(ctx context.Context) error {
 		return nil // it ends with its last master
 	}
 	current := sync.OnceValue(func() bool { return s.Cluster.Sync(ctx) == nil }) // after a start, nodes count as alive until they are met
-	only := onlyCopies(snap, self, func(id string) bool { return s.Cluster.Alive(id) && current() })
+	only := state.OnlyCopies(snap, self, func(id string) bool { return s.Cluster.Alive(id) && current() })
 	if len(only) == 0 {
 		return nil
 	}
@@ -47,7 +47,7 @@ func (s *Server) mayRemove(n *model.Node, risk string) error {
 	if err := s.majorityWithout(n); err != nil {
 		return err
 	}
-	if only := onlyCopies(s.Store.Snapshot(), n.ID, func(string) bool { return true }); len(only) > 0 && risk != RiskLoseLocalData {
+	if only := state.OnlyCopies(s.Store.Snapshot(), n.ID, func(string) bool { return true }); len(only) > 0 && risk != RiskLoseLocalData {
 		return model.Errorf(model.CodeDenied, "only node %s has the latest data of volume %s", n.Name, strings.Join(only, ", ")).
 			Because("a removed node cannot come back with its data").
 			Try("start it again; or, if it is lost for ever: appliance nodes rm %s --accept-risk=%s", n.Name, RiskLoseLocalData)
@@ -77,19 +77,4 @@ func (s *Server) majorityWithout(n *model.Node) error {
 	return model.Errorf(model.CodeConflict, "master %s cannot be removed now", n.Name).
 		Because("only %d of the %d remaining masters answer, which is no majority", there, rest).
 		Try("start the others first; if they are lost for ever, continue with one that is left: appliance recover --plan")
-}
-
-// onlyCopies returns the volumes whose newest data is on one node only.
-func onlyCopies(snap *state.Snapshot, node string, counts func(node string) bool) (names []string) {
-	another := func(id string) bool {
-		n := state.Nodes.Get(snap, id)
-		return id != node && n != nil && n.Status != model.NodeLeft && counts(id)
-	}
-	for v := range state.Volumes.All(snap) {
-		if (v.Primary == node || slices.Contains(v.InSync, node)) && !another(v.Primary) && !slices.ContainsFunc(v.InSync, another) {
-			names = append(names, v.Name)
-		}
-	}
-	slices.Sort(names)
-	return names
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"net/http"
+	"strings"
 	"time"
 
 	"appliance/node/config"
@@ -208,10 +209,17 @@ func (a *Admission) join(ctx context.Context, req joinRequest) (joinAnswer, erro
 
 // replaceFormer declares the former node of a machine that joins again down.
 // The join proves that it is gone; otherwise its name would be in use for some
-// minutes.
+// minutes. Another machine proves nothing, so it cannot replace a node that may
+// return with the only copy of a volume.
 func (a *Admission) replaceFormer(ctx context.Context, snap *state.Snapshot, n model.Node, now time.Time) error {
 	for old := range state.Nodes.By(snap, "name", n.Name) {
-		if !model.SameAddr(old.Addr, n.Addr) || old.Status != model.NodeReady || a.alive(old.ID) {
+		same := model.SameAddr(old.Addr, n.Addr)
+		if only := state.OnlyCopies(snap, old.ID, func(string) bool { return true }); !same && old.Status == model.NodeDown && len(only) > 0 {
+			return model.Errorf(model.CodeConflict, "only the former node %s at %s has the latest data of volume %s", old.Name, old.Addr, strings.Join(only, ", ")).
+				Because("a replaced node cannot come back with its data").
+				Try("choose another --name; or, if it is lost for ever, first: appliance nodes rm %s --accept-risk=lose-local-data", old.Name)
+		}
+		if !same || old.Status != model.NodeReady || a.alive(old.ID) {
 			continue
 		}
 		verdict := &command.SetNodeStatus{Node: old.ID, Status: model.NodeDown, Why: "its machine joins again", At: now}

@@ -1,0 +1,23 @@
+package state
+
+import (
+	"slices"
+
+	"appliance/raft/model"
+)
+
+// OnlyCopies returns the volumes whose newest data is on one node only, by name. Copies on other
+// nodes are ignored unless counts is true for their id.
+func OnlyCopies(snap *Snapshot, node string, counts func(node string) bool) (names []string) {
+	another := func(id string) bool {
+		n := Nodes.Get(snap, id)
+		return id != node && n != nil && n.Status != model.NodeLeft && counts(id)
+	}
+	for v := range Volumes.All(snap) {
+		if (v.Primary == node || slices.Contains(v.InSync, node)) && !another(v.Primary) && !slices.ContainsFunc(v.InSync, another) {
+			names = append(names, v.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
