@@ -196,9 +196,15 @@ const streamLinger = time.Second
 
 // linger takes the rest of an upload whose response came early. net/http resets the stream with
 // the end of the response, and some clients then forget that they have got one (curl 7.88).
-// gRPC clients do not, and wait for that end.
+// gRPC clients do not, and wait for that end. With HTTP/1 the connection takes the rest when it is closed.
 func (x *exchange) linger() {
-	if x.r.ProtoMajor != 2 || x.r.ContentLength == 0 || x.body.ended.Load() || x.grpc() {
+	if x.r.ContentLength == 0 || x.body.ended.Load() || x.grpc() {
+		return
+	}
+	if x.r.ProtoMajor == 1 {
+		if c := slotIn(x.r.Context()); c != nil {
+			c.unread.Store(true)
+		}
 		return
 	}
 	rc := http.NewResponseController(x.w)
@@ -223,7 +229,11 @@ func (s *sender) stop() bool {
 			// A client that still sends ends the read by itself; one that has stalled
 			// gets a short deadline. Interrupted in the middle of a read, the connection
 			// could only be reset, and the client might lose the response.
-			_ = s.x.body.rc.SetReadDeadline(time.Now().Add(uploadLinger))
+			wait := uploadLinger
+			if s.x.r.ProtoMajor == 2 && s.x.wrote && s.x.body.rc.SetWriteDeadline(time.Now().Add(s.x.p.unread)) == nil && s.x.body.rc.Flush() == nil {
+				wait = streamLinger // after a deadline nothing can be read from a stream, so linger could not wait
+			}
+			_ = s.x.body.rc.SetReadDeadline(time.Now().Add(wait))
 		}
 		s.u.Close()
 		<-s.done

@@ -120,7 +120,7 @@ func deadNode(t *testing.T, far string) {
 	}
 }
 
-// sendUntilItEnds sends data slowly, all of which the kernel has room for.
+// sendUntilItEnds sends data slowly, all of which the kernel has room for, until the proxy has closed its direction.
 func sendUntilItEnds(t *testing.T, addr, begin string) {
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -130,11 +130,14 @@ func sendUntilItEnds(t *testing.T, addr, begin string) {
 	defer c.Close()
 	ended := make(chan struct{})
 	go func() { defer close(ended); io.Copy(io.Discard, c) }()
-	for err = nil; err == nil; time.Sleep(50 * time.Millisecond) {
-		_, err = io.WriteString(c, begin)
-		begin = "more"
+	for ; ; begin = "more" {
+		_, _ = io.WriteString(c, begin) // after an error the read ends, too
+		select {
+		case <-ended:
+			return
+		case <-time.After(50 * time.Millisecond):
+		}
 	}
-	<-ended
 }
 
 // listenIn opens a listener in another network namespace.

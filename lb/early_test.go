@@ -244,12 +244,7 @@ func TestEarlyAnswerIsNoReset(t *testing.T) {
 		_, _ = io.WriteString(c, preface)
 		f := http2.NewFramer(c, c)
 		_ = f.WriteSettings()
-		var block bytes.Buffer
-		enc := hpack.NewEncoder(&block)
-		for _, h := range [][2]string{{":method", "POST"}, {":path", "/"}, {":scheme", "http"}, {":authority", "app"}, {"content-length", "1000000"}} {
-			_ = enc.WriteField(hpack.HeaderField{Name: h[0], Value: h[1]})
-		}
-		_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndHeaders: true})
+		_ = f.WriteHeaders(uploadHead())
 		for ended := false; ; {
 			frame, err := f.ReadFrame()
 			if err != nil {
@@ -259,11 +254,12 @@ func TestEarlyAnswerIsNoReset(t *testing.T) {
 			case *http2.RSTStreamFrame:
 				return true
 			case *http2.DataFrame:
-				if frame.StreamEnded() {
-					return !ended
+				if frame.StreamEnded() && !ended {
+					return true
 				}
 				if !ended { // the response is complete by its length: the client gives up
 					ended = true
+					time.Sleep(20 * time.Millisecond)
 					_ = f.WriteRSTStream(1, http2.ErrCodeCancel)
 					_ = f.WritePing(false, [8]byte{})
 				}
@@ -281,4 +277,14 @@ func TestEarlyAnswerIsNoReset(t *testing.T) {
 			}
 		}
 	}
+}
+
+// uploadHead begins a large POST by HTTP/2.
+func uploadHead() http2.HeadersFrameParam {
+	var block bytes.Buffer
+	enc := hpack.NewEncoder(&block)
+	for _, h := range [][2]string{{":method", "POST"}, {":path", "/"}, {":scheme", "http"}, {":authority", "app"}, {"content-length", "1000000"}} {
+		_ = enc.WriteField(hpack.HeaderField{Name: h[0], Value: h[1]})
+	}
+	return http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndHeaders: true}
 }

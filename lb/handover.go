@@ -54,9 +54,14 @@ func slotIn(ctx context.Context) *slotConn {
 	return s
 }
 
-// forgetBegun is called after each request.
-func forgetBegun(c net.Conn, state http.ConnState) {
-	if s := slotOf(c); s != nil && state == http.StateIdle && s.begun != nil { // requests of HTTP/2 read it meanwhile
+// forgetRequest is called after each request.
+func forgetRequest(c net.Conn, state http.ConnState) {
+	s := slotOf(c)
+	if s == nil || state != http.StateIdle {
+		return
+	}
+	s.unread.Store(false)
+	if s.begun != nil { // requests of HTTP/2 read it meanwhile
 		s.begun = nil
 	}
 }

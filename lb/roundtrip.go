@@ -153,8 +153,12 @@ func (x *exchange) readHead(u *upstream, s *sender) (*http.Response, error) {
 			return nil, errors.New("backend switched protocols without a request to do so")
 		case code >= 200 || code == http.StatusSwitchingProtocols:
 			if s != nil {
+				wanted := code < 300 // an app that accepts may still read the body
+				if wanted && x.body.expect && !x.body.started() && x.r.ProtoAtLeast(1, 1) {
+					x.interim(http.StatusContinue, nil)
+				}
 				select {
-				case s.proceed <- false: // no effect if the body is already being sent
+				case s.proceed <- wanted: // no effect if the body is already being sent
 				default:
 				}
 			}
@@ -167,15 +171,20 @@ func (x *exchange) readHead(u *upstream, s *sender) (*http.Response, error) {
 				}
 			}
 		default: // early hints and the like
-			h := x.w.Header()
-			final := maps.Clone(h) // what the node has to say to the client, such as "Connection: close"
-			clear(h)
 			stripHops(resp.Header)
-			maps.Copy(h, resp.Header)
-			x.w.WriteHeader(code)
-			clear(h)
-			maps.Copy(h, final)
+			x.interim(code, resp.Header)
 		}
 	}
 	return nil, errors.New("backend sent too many interim responses")
+}
+
+// interim sends a response of the class 1xx.
+func (x *exchange) interim(code int, fields http.Header) {
+	h := x.w.Header()
+	final := maps.Clone(h) // what the node has to say to the client, such as "Connection: close"
+	clear(h)
+	maps.Copy(h, fields)
+	x.w.WriteHeader(code)
+	clear(h)
+	maps.Copy(h, final)
 }

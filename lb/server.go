@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"appliance/raft/shortage"
@@ -25,6 +26,8 @@ const (
 	clientUnacked  = time.Minute      // after this without an acknowledgement the client counts as gone
 	maxConns       = 20000            // per listener; file descriptors are two per connection
 	drainLimit     = 15 * time.Second // limit for requests and connections at shutdown
+	discardLimit   = 30 * time.Second // for the rest of a body that nobody wants; as nginx's lingering_time
+	discardPause   = 5 * time.Second  // within that rest; as its lingering_timeout
 	drainPoll      = 20 * time.Millisecond
 	acceptPause    = 50 * time.Millisecond
 )
@@ -147,7 +150,7 @@ func (s *Server) server(base context.Context) *http.Server {
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		HTTP2:             &http.HTTP2Config{MaxReadFrameSize: maxFrame},
 		ConnContext:       withSlot,
-		ConnState:         forgetBegun,
+		ConnState:         forgetRequest,
 		BaseContext:       func(net.Listener) context.Context { return base },
 
 		DisableGeneralOptionsHandler: true, // it has no time limit
@@ -220,6 +223,8 @@ type slotConn struct {
 	free  func()
 	early []byte // what the engine has read
 	begun *begun
+	// unread says that the client may still send the body of a request that was answered.
+	unread atomic.Bool
 }
 
 // local returns the address of this machine that the peer is connected to, whatever a
@@ -254,6 +259,25 @@ func (c *slotConn) WriteTo(w io.Writer) (int64, error) {
 }
 
 func (c *slotConn) Close() error {
+	if c.unread.Swap(false) {
+		go c.discard() // it keeps the slot, for which Server.Run waits
+		return nil
+	}
 	c.free()
 	return c.TCPConn.Close()
+}
+
+// discard closes the connection when the client has stopped sending (RFC 9112, 9.6). Before that the kernel would reset it,
+// and a client that reads only after it has sent all, like Python's, would never see the response.
+func (c *slotConn) discard() {
+	defer c.Close()
+	_ = c.CloseWrite() // if it fails, the read does
+	buf := buffers.Get().(*[]byte)
+	defer buffers.Put(buf)
+	for end := time.Now().Add(discardLimit); time.Now().Before(end); {
+		_ = c.SetReadDeadline(time.Now().Add(discardPause))
+		if _, err := c.Read(*buf); err != nil {
+			return
+		}
+	}
 }

@@ -3,11 +3,15 @@ package lb
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pires/go-proxyproto"
@@ -62,36 +66,51 @@ func (x *exchange) switchProtocols(u *upstream, resp *http.Response) {
 // halfCloser is implemented by TCP and TLS connections.
 type halfCloser interface{ CloseWrite() error }
 
-// lingerLimit is how long the other direction may continue after one has been
+// lingerLimit is how long the other direction may be silent after one has been
 // closed.
 const lingerLimit = 5 * time.Minute
+
+// lastWords is how long the other direction continues after one has failed. A server that refuses a client says why, and
+// resets the connection if it has not read all.
+const lastWords = 100 * time.Millisecond
 
 // relay copies bytes both ways (in the kernel where both are TCP) between a client
 // and a backend, and returns how many went to the client. It forwards half-closes.
 func relay(a, b net.Conn) (toA int64) {
 	defer watchNode(b, 0)()
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		pipe(b, a)
-	}()
-	toA = pipe(a, b)
-	<-done
+	var failed atomic.Bool
+	cut := func() { abort(a); abort(b) }
+	direction := func(dst, src net.Conn) int64 {
+		if p, ok := dst.(*proxyproto.Conn); ok {
+			dst = p.Raw() // writing must not wait for a PROXY header
+		}
+		n, err := pipe(dst, src)
+		if hc, ok := dst.(halfCloser); ok && err == nil && !failed.Load() && hc.CloseWrite() == nil {
+			_ = dst.SetReadDeadline(time.Now().Add(lingerLimit))
+		} else if !failed.Swap(true) {
+			time.AfterFunc(lastWords, cut)
+		}
+		return n
+	}
+	var toB sync.WaitGroup
+	toB.Go(func() { direction(b, a) })
+	toA = direction(a, b)
+	toB.Wait()
+	if failed.Load() {
+		cut()
+	}
 	return toA
 }
 
-func pipe(dst, src net.Conn) int64 {
-	if p, ok := dst.(*proxyproto.Conn); ok {
-		dst = p.Raw() // writing must not wait for a PROXY header
+// pipe copies until src ends or fails. A deadline of src is renewed as long as bytes move.
+func pipe(dst, src net.Conn) (total int64, err error) {
+	for {
+		n, err := io.Copy(plain(dst), plain(src))
+		if total += n; n == 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
+			return total, err
+		}
+		_ = src.SetReadDeadline(time.Now().Add(lingerLimit))
 	}
-	n, err := io.Copy(plain(dst), plain(src))
-	if hc, ok := dst.(halfCloser); ok && err == nil && hc.CloseWrite() == nil {
-		_ = dst.SetReadDeadline(time.Now().Add(lingerLimit))
-		return n
-	}
-	abort(dst)
-	abort(src)
-	return n
 }
 
 // abort closes a connection in a way that its other side notices as an error.

@@ -276,6 +276,15 @@ func (s *Socket) fail(err error) {
 	s.err, s.readable, s.half, s.dead = err, true, true, true
 }
 
+// ReadRest returns what had arrived before the connection broke, which Read does not after a failed Write.
+func (s *Socket) ReadRest(b []byte) int {
+	if s.loop == nil {
+		return 0
+	}
+	n, _ := unix.Read(s.fd, b)
+	return max(n, 0)
+}
+
 // Quiet reports whether the connection is open and has nothing to read.
 func (s *Socket) Quiet() bool {
 	var one [1]byte
