@@ -61,6 +61,10 @@ func repository(arg string) (string, error) {
 	if backup.IsAddress(arg) {
 		return arg, nil
 	}
+	if kind, _, found := strings.Cut(arg, ":"); found && !strings.Contains(kind, "/") { // the rest may have a password
+		return "", model.Errorf(model.CodeInvalid, "backups cannot be at an address that begins with %s:", kind).
+			Try("use s3:, sftp: or a directory, with ./ before a name that has a colon")
+	}
 	return filepath.Abs(arg)
 }
 

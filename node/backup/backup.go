@@ -117,7 +117,7 @@ func origin(s restic.Snapshot) string {
 	return s.Paths[0][1:]
 }
 
-// backups returns the snapshots that clusters have made, the oldest first.
+// backups returns the snapshots that clusters have made, the oldest first. With restic.ErrDamaged some may be missing.
 func backups(ctx context.Context, repo *restic.Repository) ([]restic.Snapshot, error) {
 	all, err := repo.Snapshots(ctx)
 	return slices.DeleteFunc(all, func(s restic.Snapshot) bool { return origin(s) == "" }), err
@@ -207,28 +207,44 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 		b.Bytes = size
 		return err
 	})
+	if isFull(err) && !errors.Is(err, restic.ErrDamaged) && keep > 0 { // or it would stay full
+		report("the disk is full: deleting old backups")
+		again, failed := restic.Open(ctx, storage, p.Password) // repo has pieces that were not stored
+		if failed == nil {
+			failed = s.prune(ctx, again, keep, true)
+		}
+		err = errors.Join(err, failed)
+	}
 	if err != nil {
 		return b, err
 	}
 	if b.Flaws() == "" {
 		s.record(ctx, &command.RecordBackup{At: b.Time, Where: p.Repository})
 	}
+	if err := repo.Damage(ctx); err != nil {
+		return b, p.storedBut(b, "earlier ones cannot be read", err)
+	}
 	if keep == 0 {
 		return b, nil
 	}
 	report("deleting old backups")
-	if err := s.prune(ctx, repo, keep); err != nil {
-		stored := "backup " + b.ID + " was stored"
-		if b.Flaws() != "" {
-			stored += " (" + b.Flaws() + ")"
-		}
-		out := model.Errorf(model.CodeUnavailable, "%s, but old ones were not deleted", stored).Because("%v", err)
-		if known := new(model.Error); errors.As(p.explain(err), &known) {
-			out.Code, out.Fix = known.Code, known.Fix
-		}
-		return b, out
+	if err := s.prune(ctx, repo, keep, false); err != nil {
+		return b, p.storedBut(b, "old ones were not deleted", err)
 	}
 	return b, nil
+}
+
+// storedBut is the error for what has failed after a backup.
+func (p Place) storedBut(b Backup, what string, why error) error {
+	stored := "backup " + b.ID + " was stored"
+	if b.Flaws() != "" {
+		stored += " (" + b.Flaws() + ")"
+	}
+	out := model.Errorf(model.CodeUnavailable, "%s, but %s", stored, what).Because("%v", why)
+	if known := new(model.Error); errors.As(p.explain(why), &known) {
+		out.Code, out.Fix = known.Code, known.Fix
+	}
+	return out
 }
 
 // failed records a failure for the doctor. Before the first backup the user is present, and may only have mistyped.
@@ -257,11 +273,15 @@ func (s *Service) record(ctx context.Context, c *command.RecordBackup) {
 // prune deletes the oldest backups of this cluster until keep are left. It always leaves the newest one that lacks
 // nothing, for each volume that is damaged there the newest one with that volume intact, and for each part that
 // the newest backup lacks or has damaged the last one that has it: a hook that always fails makes all incomplete.
-func (s *Service) prune(ctx context.Context, repo *restic.Repository, keep int) error {
+// On a full disk it also deletes what failed backups have left.
+func (s *Service) prune(ctx context.Context, repo *restic.Repository, keep int, full bool) error {
 	return repo.Locked(ctx, true, func(ctx context.Context) error {
 		all, err := s.own(ctx, repo)
-		if err != nil || len(all) <= keep {
+		switch {
+		case err != nil, len(all) <= keep && !full:
 			return err
+		case len(all) <= keep:
+			return repo.Free(ctx, nil)
 		}
 		needed := []int{lastComplete(all)}
 		if i := needed[0]; i >= 0 {
@@ -277,6 +297,9 @@ func (s *Service) prune(ctx context.Context, repo *restic.Repository, keep int) 
 			if !slices.Contains(needed, i) {
 				old = append(old, b)
 			}
+		}
+		if full {
+			return repo.Free(ctx, old)
 		}
 		return repo.Prune(ctx, old)
 	})
@@ -324,7 +347,7 @@ func (s *Service) write(ctx context.Context, repo *restic.Repository, report fun
 // newest returns the files of this cluster's newest backup, none if there is no backup or that is damaged.
 func (s *Service) newest(ctx context.Context, repo *restic.Repository) (map[string]restic.File, error) {
 	all, err := s.own(ctx, repo)
-	if err != nil || len(all) == 0 {
+	if err = s.despite(err); err != nil || len(all) == 0 {
 		return nil, err
 	}
 	files, err := repo.Files(ctx, all[len(all)-1])
@@ -333,6 +356,15 @@ func (s *Service) newest(ctx context.Context, repo *restic.Repository) (map[stri
 		return nil, nil
 	}
 	return files, err
+}
+
+// despite returns an error of backups, unless it only says that some are damaged. The others can be used.
+func (s *Service) despite(err error) error {
+	if errors.Is(err, restic.ErrDamaged) {
+		s.Log.Warn("a backup cannot be read", "err", err)
+		return nil
+	}
+	return err
 }
 
 // errSource wraps the error of whoever writes a file, and not of the repository.
@@ -470,5 +502,5 @@ func (s *Service) List(ctx context.Context, p Place) ([]Backup, error) {
 	for _, s := range all {
 		out = append(out, describe(s))
 	}
-	return out, p.explain(err)
+	return out, p.explain(s.despite(err))
 }

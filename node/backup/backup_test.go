@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
@@ -404,6 +405,79 @@ func TestFullTargetDisk(t *testing.T) {
 	}
 	if _, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil {
 		t.Errorf("the earlier backup: %v", err)
+	}
+}
+
+// A lower --keep makes room on a disk that old backups have filled, also one of another machine.
+func TestFullTargetDiskIsPruned(t *testing.T) {
+	for _, server := range []string{"", "ssh"} {
+		at := Place{Repository: needs.Disk(t, "10m"), Password: "correct horse"}
+		if server != "" {
+			address := restictest.SSH(t)
+			at.Repository = address[:strings.LastIndex(address, ":")+1] + at.Repository
+		}
+		m := newMaster(t, "m")
+		var last string
+		for i, size := range []int{3 << 20, 3 << 20, 5 << 20} {
+			noise := make([]byte, size)
+			rand.Read(noise)
+			if i > 0 {
+				m.Must(&command.DeleteVolume{Name: fmt.Sprint("v", i-1)})
+			}
+			m.volume(t, fmt.Sprint("v", i), string(noise))
+			if i < 2 {
+				last = m.create(t, at, 2)
+			}
+		}
+		if _, err := m.Create(t.Context(), at, 1, quiet); model.CodeOf(err) != model.CodeExhausted {
+			t.Fatalf("%s is full: %v", at.Repository, err)
+		}
+		if got := m.listed(t, at); !slices.Equal(got, []string{last}) {
+			t.Errorf("there are %v, want %s", got, last)
+		}
+		m.create(t, at, 1)
+	}
+}
+
+// Damage to the description of one backup, or to its part of the index, leaves the others usable. Nothing is
+// deleted until it is repaired as the error says.
+func TestDamagedListsStopNoOtherBackup(t *testing.T) {
+	program := needs.Tool(t, "restic", "restic")
+	for dir, advice := range map[string]string{"snapshots": "delete that file", "index": "restic rebuild-index"} {
+		t.Run(dir, func(t *testing.T) {
+			at := Place{Repository: t.TempDir(), Password: "correct horse"}
+			m, next := newMaster(t, "m"), newMaster(t, "next")
+			m.volume(t, "shop", "text")
+			m.image(t, "web", "layer")
+			m.create(t, at, 0)
+			files, _ := filepath.Glob(filepath.Join(at.Repository, dir, "*"))
+			if len(files) != 1 || os.WriteFile(files[0], make([]byte, 100), 0) != nil {
+				t.Fatal("cannot damage", files)
+			}
+			var made []string
+			for keep := range 2 {
+				b, err := m.Create(t.Context(), at, keep, quiet)
+				if err == nil || !strings.Contains(err.Error(), b.ID+" was stored") || !strings.Contains(err.Error(), advice) {
+					t.Fatal(err)
+				}
+				made = append(made, b.ID)
+			}
+			if got := m.listed(t, at); len(got) < 2 || !slices.Equal(got[len(got)-2:], made) {
+				t.Errorf("there are %v, want %v", got, made)
+			}
+			if _, err := next.Restore(t.Context(), at, made[0], quiet); err != nil || next.content(t, "shop") != "text" {
+				t.Error("it is not restored:", err)
+			}
+			repair := exec.Command("rm", files[0])
+			if dir == "index" {
+				repair = exec.Command(program, "--no-cache", "-r", at.Repository, "rebuild-index")
+				repair.Env = append(os.Environ(), "RESTIC_PASSWORD="+at.Password)
+			}
+			if out, err := repair.CombinedOutput(); err != nil {
+				t.Fatalf("%v\n%s", err, out)
+			}
+			m.create(t, at, 1)
+		})
 	}
 }
 

@@ -83,6 +83,8 @@ func (p Place) create(ctx context.Context, storage restic.Storage, report func(s
 	return repo, err
 }
 
+func isFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
+
 // explain says what an error of the repository means for the user.
 func (p Place) explain(err error) error {
 	var known *model.Error
@@ -98,8 +100,8 @@ func (p Place) explain(err error) error {
 	case errors.Is(err, restic.ErrDamaged):
 		return model.Errorf(model.CodeInvalid, "a backup in %s is damaged", p.Repository).Because("%v", err).
 			Try("restore another one: appliance backup list %s. A new backup stores again what is known to be damaged; if that fails, too, use another directory", p.Repository)
-	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
-		return model.Errorf(model.CodeExhausted, "the disk of %s is full", p.Repository).Because("%v", err).Try("free some space there, and repeat the command: it continues. Earlier backups are complete")
+	case isFull(err):
+		return model.Errorf(model.CodeExhausted, "the disk of %s is full", p.Repository).Because("%v", err).Try("free some space there, or have a lower --keep delete old backups, and repeat the command. Earlier backups are complete")
 	case errors.Is(err, fs.ErrNotExist):
 		return model.Errorf(model.CodeNotFound, "%s does not exist", p.Repository).Because("%v", err).Try("create the directory, or mount what should be there")
 	}

@@ -71,12 +71,15 @@ func (s *Service) read(ctx context.Context, p Place, id string, report func(stri
 
 // find returns the backup whose id begins with id, or the newest.
 func find(ctx context.Context, repo *restic.Repository, p Place, id string) (restic.Snapshot, error) {
-	all, err := backups(ctx, repo)
-	if err != nil {
-		return restic.Snapshot{}, err
+	all, damage := backups(ctx, repo)
+	if damage != nil && (id == "" || !errors.Is(damage, restic.ErrDamaged)) { // the damaged one may be the newest
+		return restic.Snapshot{}, damage
 	}
+	var err error
 	all = slices.DeleteFunc(all, func(s restic.Snapshot) bool { return !strings.HasPrefix(s.ID.String(), id) })
 	switch {
+	case len(all) == 0 && damage != nil:
+		return restic.Snapshot{}, damage
 	case len(all) == 0:
 		return restic.Snapshot{}, model.Errorf(model.CodeNotFound, "there is no such backup in %s", p.Repository).Try("list them: appliance backup list %s", p.Repository)
 	case len(all) > 1 && id != "":

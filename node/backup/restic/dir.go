@@ -17,7 +17,10 @@ type Dir string
 func (d Dir) path(name string) string { return filepath.Join(string(d), filepath.FromSlash(name)) }
 
 // Save implements Storage.
-func (d Dir) Save(_ context.Context, name string, data []byte) error {
+func (d Dir) Save(ctx context.Context, name string, data []byte) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 	path := d.path(name)
 	err := durable.Write(path, data)
 	if !errors.Is(err, fs.ErrNotExist) {
@@ -72,7 +75,10 @@ func (d Dir) List(_ context.Context, dir string) (out []Entry, err error) {
 }
 
 // Remove implements Storage.
-func (d Dir) Remove(_ context.Context, name string) error {
+func (d Dir) Remove(ctx context.Context, name string) error {
+	if err := ctx.Err(); err != nil { // a Prune may have lost its lock
+		return err
+	}
 	if err := os.Remove(d.path(name)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

@@ -57,6 +57,8 @@ type index struct {
 	pieces map[ID]place
 	// damaged are the packs in which Check has found damage. What they have is stored again.
 	damaged map[ID]bool
+	// partial says why the index may lack pieces of the repository, so that Prune must not write it.
+	partial error
 }
 
 type place struct {
@@ -83,6 +85,9 @@ func (x *index) add(p packIndex) {
 		x.packs, x.counts, x.number[p.ID] = append(x.packs, p.ID), append(x.counts, len(p.Pieces)), n
 	}
 	for _, b := range p.Pieces {
+		if at := x.pieces[b.ID]; at != (place{}) && at.kind != b.Kind && x.partial == nil { // restic needs both
+			x.partial = fmt.Errorf("a file and a directory of another program have the same piece %s (use restic forget --prune)", b.ID)
+		}
 		if x.damaged[p.ID] && x.has(b.ID) {
 			continue
 		}
@@ -128,7 +133,10 @@ func (r *Repository) readIndex(ctx context.Context) error {
 			continue
 		}
 		var content indexFile
-		if err := r.loadDocument(ctx, f.Name, &content); err != nil {
+		if err := r.loadDocument(ctx, f.Name, &content); errors.Is(err, ErrDamaged) { // a backup stores its pieces again
+			x.partial = fmt.Errorf("%w (restic rebuild-index repairs that)", err)
+			continue
+		} else if err != nil {
 			return err
 		}
 		for _, p := range content.Packs {
@@ -137,6 +145,17 @@ func (r *Repository) readIndex(ctx context.Context) error {
 	}
 	r.index = x
 	return nil
+}
+
+// Damage returns an ErrDamaged if a file with a snapshot or a part of the index is damaged. Backups work without those.
+func (r *Repository) Damage(ctx context.Context) error {
+	if _, err := r.Snapshots(ctx); err != nil {
+		return err
+	}
+	if err := r.readIndex(ctx); err != nil || !errors.Is(r.index.partial, ErrDamaged) {
+		return err
+	}
+	return r.index.partial
 }
 
 // maxIndexed limits the pieces in an index file, which has some 170 bytes for each.
@@ -167,7 +186,7 @@ func (r *Repository) load(ctx context.Context, id ID) ([]byte, error) {
 	}
 	at, ok := r.index.pieces[id]
 	if !ok {
-		return nil, damaged("piece "+id.String(), errors.New("it is missing"))
+		return nil, errors.Join(damaged("piece "+id.String(), errors.New("it is missing")), r.index.partial)
 	}
 	name := packName(r.index.packs[at.pack])
 	sealed, err := r.storage.Load(ctx, name, int64(at.offset), int64(at.length))

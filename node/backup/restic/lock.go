@@ -74,20 +74,20 @@ func (r *Repository) putLock(ctx context.Context, exclusive bool) (ID, error) {
 func (r *Repository) renew(ctx context.Context, cancel context.CancelCauseFunc, exclusive bool, id ID) ID {
 	tick := time.NewTicker(lockRefresh)
 	defer tick.Stop()
-	last := time.Now()
+	const valid = lockStale - 2*lockRefresh
+	expiry := time.AfterFunc(valid, func() { cancel(errors.New("the lock could not be renewed in time")) }) // also if the storage hangs
+	defer expiry.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return id
 		case <-tick.C:
 		}
-		next, err := r.putLock(ctx, exclusive)
-		if err == nil {
-			err = r.storage.Remove(ctx, lockDir+"/"+id.String())
-			id, last = next, time.Now()
-		}
-		if err != nil && time.Since(last) > lockStale-2*lockRefresh {
-			cancel(err)
+		made := time.Now()
+		if next, err := r.putLock(ctx, exclusive); err == nil {
+			expiry.Reset(valid - time.Since(made))
+			_ = r.storage.Remove(ctx, lockDir+"/"+id.String()) // or it becomes stale
+			id = next
 		}
 	}
 }

@@ -4,21 +4,38 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 )
 
 // Prune removes snapshots, and then what only they needed. No other program may use the repository
-// meanwhile: see Locked. It can be interrupted at any time; the next one continues.
+// meanwhile: see Locked. It can be interrupted at any time; the next one continues. It removes nothing
+// unless it can tell all that the other snapshots need.
 func (r *Repository) Prune(ctx context.Context, remove []Snapshot) error {
+	return r.prune(ctx, remove, 0.5)
+}
+
+// Free is Prune for a full disk. It first removes the packs of which nothing is used, because it needs space to move the
+// rest of others. If there is still too little, those stay.
+func (r *Repository) Free(ctx context.Context, remove []Snapshot) error {
+	if err := r.prune(ctx, remove, 0); err != nil || r.Prune(ctx, nil) == nil {
+		return err
+	}
+	r.filling, r.fresh = [2]pack{}, nil
+	return r.prune(ctx, nil, 0) // removes what that attempt has stored
+}
+
+// prune keeps the packs of which more than a share is used.
+func (r *Repository) prune(ctx context.Context, remove []Snapshot, share float64) error {
+	used, err := r.used(ctx, remove)
+	if err != nil {
+		return err
+	}
 	for _, s := range remove {
 		if err := r.storage.Remove(ctx, snapshotDir+"/"+s.ID.String()); err != nil {
 			return err
 		}
 	}
-	used, err := r.used(ctx)
-	if err != nil {
-		return err
-	}
-	keep, err := r.repack(ctx, used)
+	keep, err := r.repack(ctx, used, share)
 	if err != nil {
 		return err
 	}
@@ -38,9 +55,9 @@ func (r *Repository) Prune(ctx context.Context, remove []Snapshot) error {
 	return r.removePacks(ctx, keep)
 }
 
-// used returns the pieces that the snapshots need. It reads the index again, since others may have
+// used returns the pieces that the snapshots need, except some. It reads the index again, since others may have
 // added to it.
-func (r *Repository) used(ctx context.Context) (map[ID]bool, error) {
+func (r *Repository) used(ctx context.Context, except []Snapshot) (map[ID]bool, error) {
 	snapshots, err := r.Snapshots(ctx)
 	if err != nil {
 		return nil, err
@@ -48,7 +65,7 @@ func (r *Repository) used(ctx context.Context) (map[ID]bool, error) {
 	r.index = nil
 	used := map[ID]bool{}
 	for _, s := range snapshots {
-		if used[s.Tree] {
+		if used[s.Tree] || slices.ContainsFunc(except, func(o Snapshot) bool { return o.ID == s.ID }) {
 			continue
 		}
 		used[s.Tree] = true
@@ -66,13 +83,16 @@ func (r *Repository) used(ctx context.Context) (map[ID]bool, error) {
 			return nil, err
 		}
 	}
-	return used, r.readIndex(ctx)
+	if err := r.readIndex(ctx); err != nil {
+		return nil, err
+	}
+	return used, r.index.partial
 }
 
-// repack stores the used pieces of packs that are mostly unused again, and returns the packs that
+// repack stores the used pieces of packs with no more than a share of them again, and returns the packs that
 // are to stay. It does the same if a pack has a piece that another one has, too, as after two backups
 // at the same time: the index has each piece once, and restic wants it to describe whole packs.
-func (r *Repository) repack(ctx context.Context, used map[ID]bool) (keep []packIndex, err error) {
+func (r *Repository) repack(ctx context.Context, used map[ID]bool, share float64) (keep []packIndex, err error) {
 	drop := map[ID]bool{}
 	for i, p := range r.index.byPack() {
 		var all, needed uint32
@@ -82,7 +102,7 @@ func (r *Repository) repack(ctx context.Context, used map[ID]bool) (keep []packI
 				needed += b.Length
 			}
 		}
-		if needed > all/2 && len(p.Pieces) == r.index.counts[i] || needed > 0 && r.index.damaged[p.ID] { // that cannot be read
+		if float64(needed) > share*float64(all) && len(p.Pieces) == r.index.counts[i] || needed > 0 && r.index.damaged[p.ID] { // that cannot be read
 			continue
 		}
 		drop[p.ID] = true

@@ -11,8 +11,10 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/node/backup/restic/restictest"
@@ -319,6 +321,32 @@ func TestPruneRepacks(t *testing.T) {
 	check(t, reopen(t, d), again, small)
 }
 
+// noPacks is a Storage that has room for an index at most.
+type noPacks struct{ Storage }
+
+func (n noPacks) Save(ctx context.Context, name string, data []byte) error {
+	if strings.HasPrefix(name, dataDir) {
+		return syscall.ENOSPC
+	}
+	return n.Storage.Save(ctx, name, data)
+}
+
+// Packs that nothing needs go, also if the rest of others cannot be moved.
+func TestFreeWithoutRoom(t *testing.T) {
+	d := Dir(t.TempDir())
+	r := create(t, d)
+	small := map[string][]byte{"small": random(5, 1<<20)}
+	old := []Snapshot{mustBackup(t, r, map[string][]byte{"small": small["small"], "large": random(6, 3<<20)}), mustBackup(t, r, map[string][]byte{"a": random(7, 4<<20)})}
+	rest := mustBackup(t, r, small)
+	if err := reopen(t, noPacks{d}).Free(t.Context(), old); err != nil {
+		t.Fatal(err)
+	}
+	if got := size(t, d); got > 5<<20 {
+		t.Errorf("%d MiB are left of 8", got>>20)
+	}
+	check(t, reopen(t, d), rest, small)
+}
+
 func TestLocks(t *testing.T) {
 	d := Dir(t.TempDir())
 	a, b := create(t, d), reopen(t, d)
@@ -349,6 +377,51 @@ func TestLocks(t *testing.T) {
 	}
 	if err := b.Locked(t.Context(), true, nothing); err != nil {
 		t.Errorf("the lock of a program that has crashed: %v", err)
+	}
+}
+
+// hanging is a Storage whose Save waits, as on a mount whose server is away.
+type hanging struct {
+	Storage
+	until atomic.Int64 // Unix time
+}
+
+func (h *hanging) Save(ctx context.Context, name string, data []byte) error {
+	time.Sleep(time.Until(time.Unix(h.until.Load(), 0)))
+	return h.Storage.Save(context.WithoutCancel(ctx), name, data)
+}
+
+// Work lasts for any time while its lock is renewed. When others may have taken that for stale, nothing is deleted any more.
+func TestLostLockEndsTheWork(t *testing.T) {
+	h := &hanging{Storage: Dir(t.TempDir())}
+	r := create(t, h)
+	synctest.Test(t, func(t *testing.T) {
+		_ = r.Locked(t.Context(), true, func(ctx context.Context) error {
+			if time.Sleep(2 * lockStale); ctx.Err() != nil {
+				t.Error(context.Cause(ctx))
+			}
+			h.until.Store(time.Now().Add(2 * lockStale).Unix())
+			if time.Sleep(lockStale); h.Remove(ctx, configFile) == nil {
+				t.Error("a file was deleted without a lock")
+			}
+			return nil
+		})
+	})
+}
+
+// For restic a piece is another one in a file than as a directory. An index that has one of them must not replace its own.
+func TestPruneRefusesPiecesOfBothKinds(t *testing.T) {
+	d := Dir(t.TempDir())
+	r := create(t, d)
+	s := mustBackup(t, r, map[string][]byte{"a": []byte("text")})
+	if err := r.writeIndex(t.Context(), []packIndex{{ID: ID{1}, Pieces: []piece{{ID: idOf([]byte("text")), Kind: tree, Length: 1}}}}); err != nil {
+		t.Fatal(err)
+	}
+	if err := r.Prune(t.Context(), []Snapshot{s}); err == nil || !strings.Contains(err.Error(), "restic forget") {
+		t.Error(err)
+	}
+	if left, err := r.Snapshots(t.Context()); err != nil || len(left) != 1 {
+		t.Errorf("%v are left: %v", left, err)
 	}
 }
 

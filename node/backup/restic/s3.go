@@ -122,7 +122,8 @@ func s3Error(err error) error {
 }
 
 func (b *bucket) save(ctx context.Context, name string, data []byte) error {
-	_, err := b.client.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)), minio.PutObjectOptions{DisableMultipart: true})
+	how := minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true} // buckets with Object Lock require a checksum
+	_, err := b.client.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)), how)
 	return s3Error(err)
 }
 
@@ -159,7 +160,9 @@ func (b *bucket) list(ctx context.Context, dir string) (out []Entry, err error) 
 		if f.Err != nil {
 			return nil, s3Error(f.Err)
 		}
-		out = append(out, Entry{Name: strings.TrimPrefix(f.Key, b.prefix), Size: f.Size})
+		if !strings.HasSuffix(f.Key, "/") { // web consoles make such an object for a folder
+			out = append(out, Entry{Name: strings.TrimPrefix(f.Key, b.prefix), Size: f.Size})
+		}
 	}
 	return out, nil
 }

@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/pkg/sftp"
@@ -32,17 +33,20 @@ type sshDir struct {
 // sshName is what a user or host may be. Commands in ~/.ssh/config can contain them.
 var sshName = regexp.MustCompile(`^[A-Za-z0-9_:][A-Za-z0-9_.:@%-]*$`)
 
+// sshPassword matches an address with USER:PASSWORD@.
+var sshPassword = regexp.MustCompile(`^sftp:(//[^/:]*:[^/]*@|[^/:@]*:[^/]*@[^/]*:)`)
+
 // SFTP returns the Storage at an address as restic writes it: sftp:USER@HOST:PATH or sftp://USER@HOST[:PORT]/PATH.
 // In both, the path begins in the user's home directory if it does not begin with a slash of its own.
 func SFTP(address string) (Storage, error) {
 	var user, host, port, dir string
+	if sshPassword.MatchString(address) {
+		return nil, errors.New("it has a password; log in with a key (if that is a directory, write ./ before it)")
+	}
 	if strings.HasPrefix(address, "sftp://") {
 		u, err := url.Parse(address)
 		if err != nil {
 			return nil, errors.New("it is not like sftp://USER@HOST/PATH") // err may have a password
-		}
-		if _, has := u.User.Password(); has {
-			return nil, errors.New("it has a password; log in with a key")
 		}
 		user, host, port, dir = u.User.Username(), u.Hostname(), u.Port(), strings.TrimPrefix(u.Path, "/")
 	} else {
@@ -163,7 +167,10 @@ func write(c *sftp.Client, name string, data []byte) error {
 		err = f.Sync()
 	}
 	if err := errors.Join(err, f.Close()); err != nil {
-		return errors.Join(err, c.Remove(name+".new")) // the disk may be full
+		if disk, asked := c.StatVFS(path.Dir(name)); asked == nil && disk.Frsize*disk.Bavail < uint64(len(data)) { // version 3 of SFTP has no such error
+			err = fmt.Errorf("%w: %w", syscall.ENOSPC, err)
+		}
+		return errors.Join(err, c.Remove(name+".new"))
 	}
 	return c.PosixRename(name+".new", name)
 }

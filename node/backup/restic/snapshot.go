@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"maps"
 	"slices"
@@ -107,30 +108,33 @@ func (r *Repository) saveTree(ctx context.Context, at time.Time, files map[strin
 	return r.save(ctx, tree, raw)
 }
 
-// Snapshots returns all snapshots, the oldest first.
+// Snapshots returns all snapshots, the oldest first. If files are damaged, it returns the others with ErrDamaged.
 func (r *Repository) Snapshots(ctx context.Context) ([]Snapshot, error) {
 	files, err := r.storage.List(ctx, snapshotDir)
 	if err != nil {
 		return nil, err
 	}
 	var out []Snapshot
+	var damage error
 	for _, f := range files {
 		id, ok := f.id()
 		if !ok {
 			continue
 		}
 		s := Snapshot{}
-		if err := r.loadDocument(ctx, f.Name, &s); err != nil {
-			if errors.Is(err, fs.ErrNotExist) {
-				continue // removed meanwhile
-			}
+		switch err := r.loadDocument(ctx, f.Name, &s); {
+		case errors.Is(err, fs.ErrNotExist): // removed meanwhile
+		case errors.Is(err, ErrDamaged):
+			damage = fmt.Errorf("%w (delete that file)", err)
+		case err != nil:
 			return nil, err
+		default:
+			s.ID = id
+			out = append(out, s)
 		}
-		s.ID = id
-		out = append(out, s)
 	}
 	slices.SortFunc(out, func(a, b Snapshot) int { return cmp.Or(a.Time.Compare(b.Time), slices.Compare(a.ID[:], b.ID[:])) })
-	return out, nil
+	return out, damage
 }
 
 // Files returns the files of a snapshot by path.

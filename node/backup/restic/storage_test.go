@@ -79,6 +79,21 @@ func TestStorage(t *testing.T) {
 	})
 }
 
+// A web console makes a folder as an empty object.
+func TestFolderOfS3IsNoFile(t *testing.T) {
+	s, err := S3(restictest.S3(t), &S3Keys{ID: restictest.S3ID, Secret: restictest.S3Secret})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	if err := s.Save(t.Context(), "", nil); err != nil {
+		t.Fatal(err)
+	}
+	if list, err := s.List(t.Context(), "."); err != nil || len(list) > 0 {
+		t.Errorf("%v, %v", list, err)
+	}
+}
+
 // Servers return long lists in parts.
 func TestManyFiles(t *testing.T) {
 	inEach(t, func(t *testing.T, s Storage, _ string) {
@@ -139,6 +154,8 @@ func TestAddressesOfSFTP(t *testing.T) {
 		"sftp://me@host:2222//srv/b":    "-l me -p 2222 -s -- host sftp /srv/b",
 		"sftp://[::1]/b":                "-s -- ::1 sftp b",
 		"sftp://me:password@host/b":     "",
+		"sftp:me:password@host:/b":      "",
+		"sftp:host:b@c":                 "-s -- host sftp b@c",
 		"sftp:host":                     "",
 		"sftp:-oProxyCommand=x:/b":      "",
 		"sftp:-oProxyCommand=x@host:/b": "",
