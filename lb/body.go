@@ -89,6 +89,7 @@ type sender struct {
 	x        *exchange
 	u        *upstream
 	proceed  chan bool // whether the backend wants the body, after Expect
+	invited  bool      // see invite; of the handler's goroutine
 	answered atomic.Bool
 	stopped  atomic.Bool
 	done     chan struct{}
@@ -107,6 +108,21 @@ func (x *exchange) send(u *upstream) *sender {
 		s.err = s.run()
 	}()
 	return s
+}
+
+// invite tells a client that has sent Expect, and the sender, whether the app wants the body. The first call counts. s may be nil.
+func (s *sender) invite(wanted bool) {
+	if s == nil || !s.x.body.expect || s.invited {
+		return
+	}
+	s.invited = true
+	if wanted && s.x.r.ProtoAtLeast(1, 1) { // net/http would do it with the first read, but not after the response's head
+		s.x.interim(http.StatusContinue, nil)
+	}
+	select {
+	case s.proceed <- wanted: // no effect if the body is already being sent
+	default:
+	}
 }
 
 func (s *sender) run() error {

@@ -152,24 +152,10 @@ func (x *exchange) readHead(u *upstream, s *sender) (*http.Response, error) {
 		case code == http.StatusSwitchingProtocols && x.upgrade() == "":
 			return nil, errors.New("backend switched protocols without a request to do so")
 		case code >= 200 || code == http.StatusSwitchingProtocols:
-			if s != nil {
-				wanted := code < 300 // an app that accepts may still read the body
-				if wanted && x.body.expect && !x.body.started() && x.r.ProtoAtLeast(1, 1) {
-					x.interim(http.StatusContinue, nil)
-				}
-				select {
-				case s.proceed <- wanted: // no effect if the body is already being sent
-				default:
-				}
-			}
+			s.invite(code == http.StatusSwitchingProtocols || code < 300 && resp.Body != http.NoBody) // such an app may still read
 			return resp, nil
 		case code == http.StatusContinue:
-			if s != nil {
-				select {
-				case s.proceed <- true:
-				default:
-				}
-			}
+			s.invite(true)
 		default: // early hints and the like
 			stripHops(resp.Header)
 			x.interim(code, resp.Header)
