@@ -35,6 +35,11 @@ func (r *Repository) prune(ctx context.Context, remove []Snapshot, share float64
 			return err
 		}
 	}
+	if share == 0 { // what a failed backup has left makes room for the new index
+		if err := r.removePacks(ctx, r.index.byPack()); err != nil {
+			return err
+		}
+	}
 	keep, err := r.repack(ctx, used, share)
 	if err != nil {
 		return err
@@ -86,6 +91,11 @@ func (r *Repository) used(ctx context.Context, except []Snapshot) (map[ID]bool, 
 	if err := r.readIndex(ctx); err != nil {
 		return nil, err
 	}
+	for id := range used {
+		if _, ok := r.index.pieces[id]; !ok && r.index.partial == nil { // its pack may be there
+			return nil, damaged("the index", errors.New("it lacks pieces of a snapshot (restic rebuild-index repairs that)"))
+		}
+	}
 	return used, r.index.partial
 }
 
@@ -134,6 +144,7 @@ func (r *Repository) move(ctx context.Context, b piece) error {
 		return err
 	}
 	delete(r.index.pieces, b.ID)
+	r.fresh = nil // an index of new packs would have their pieces twice, should Prune fail
 	_, err = r.save(ctx, b.Kind, plain)
 	return err
 }

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -319,6 +320,25 @@ func TestPruneRepacks(t *testing.T) {
 	check(t, reopen(t, d), rest, small)
 	again := mustBackup(t, r, small)
 	check(t, reopen(t, d), again, small)
+}
+
+// Packs that a lost index file described can be found again, as long as they are there.
+func TestPruneRefusesWithoutAPartOfTheIndex(t *testing.T) {
+	d := Dir(t.TempDir())
+	r := create(t, d)
+	mustBackup(t, r, map[string][]byte{"a": []byte("text")})
+	old, err := d.List(t.Context(), indexDir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	trees := slices.DeleteFunc(r.index.byPack(), func(p packIndex) bool { return p.Pieces[0].Kind == data })
+	if err := errors.Join(r.writeIndex(t.Context(), trees), d.Remove(t.Context(), old[0].Name)); err != nil {
+		t.Fatal(err)
+	}
+	before := files(t, d)
+	if err := r.Prune(t.Context(), nil); !errors.Is(err, ErrDamaged) || !slices.Equal(files(t, d), before) {
+		t.Errorf("%v are left of %v: %v", files(t, d), before, err)
+	}
 }
 
 // noPacks is a Storage that has room for an index at most.
