@@ -1,7 +1,6 @@
 package lb
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -65,9 +64,13 @@ const maxRoutes = 4096
 
 // count adds a request to those of its route. Here it costs the request nothing.
 func (l *AccessLog) count(a *Access) {
-	k := routeKey{a.Route, a.Release}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.countLocked(a)
+}
+
+func (l *AccessLog) countLocked(a *Access) {
+	k := routeKey{a.Route, a.Release}
 	if l.routes[k] == nil && len(l.routes) >= maxRoutes {
 		clear(l.routes)
 	}
@@ -95,6 +98,7 @@ func (l *AccessLog) add(a Access) {
 	switch len(l.queue) {
 	case accessQueue:
 		l.drop++
+		l.countLocked(&a)
 		return
 	case 0:
 		signal(l.wake)
@@ -152,7 +156,7 @@ func (l *AccessLog) Run(ctx context.Context, w io.Writer) error {
 		}
 		if _, err := w.Write(buf); err != nil { // a full disk must not stop the ingress
 			l.mu.Lock()
-			l.drop += lost + uint64(bytes.Count(buf, []byte("\n")))
+			l.drop += lost + uint64(len(lines))
 			l.mu.Unlock()
 		}
 		if len(lines) < cap(lines)/4 { // the memory of a busy time
@@ -206,13 +210,22 @@ func text(b []byte, name, value string) []byte {
 	return append(append(append(b, '"'), value...), '"')
 }
 
-// traceID returns the trace that a request belongs to, "" if it has none. The proxy passes the
+// traceID returns the trace that a request belongs to, "" if it has no valid one. The proxy passes the
 // header on as it is: it reports no spans, and the flag in a header of its own would decide for
 // the apps whether they do.
 func traceID(parent string) string {
-	const version, id = len("00-"), 32
-	if len(parent) < version+id+len("-0123456789abcdef-00") || parent[version-1] != '-' || parent[version+id] != '-' {
+	const size = len("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01") // W3C Trace Context, 3.2; later versions may add fields
+	if len(parent) < size || len(parent) > size && (parent[:2] == "00" || parent[size] != '-') || parent[:2] == "ff" {
 		return ""
 	}
-	return parent[version : version+id]
+	for i, c := range []byte(parent[:size]) {
+		if dash := i == 2 || i == 35 || i == 52; dash != (c == '-') || !dash && (c < '0' || c > '9') && (c < 'a' || c > 'f') {
+			return ""
+		}
+	}
+	trace, span := parent[3:35], parent[36:52]
+	if strings.Trim(trace, "0") == "" || strings.Trim(span, "0") == "" {
+		return ""
+	}
+	return trace
 }

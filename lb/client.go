@@ -271,7 +271,7 @@ func (c *client) send(head int) {
 	b, err := w.connect(c.target, !c.replayable())
 	if err != nil {
 		c.end()
-		c.handOver(&begun{target: c.target, failure: &failure{err: err}, start: c.start})
+		c.handOver(&begun{target: c.target, failure: &failure{err: err}, start: c.start, id: string(c.id)})
 		return
 	}
 	c.b, b.c = b, c
@@ -291,7 +291,7 @@ func (c *client) fail(err error) {
 	b, t := c.b, c.target
 	f := &failure{err: err, sent: !b.Opening(), stale: b.reused && !isTimeout(err)}
 	c.detach(false)
-	c.handOver(&begun{target: t, failure: f, start: c.start})
+	c.handOver(&begun{target: t, failure: f, start: c.start, id: string(c.id)})
 }
 
 // detach separates the connections of client and backend. From then on the request

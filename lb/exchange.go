@@ -160,7 +160,7 @@ type tries struct {
 func (x *exchange) attempts() {
 	s := tries{timeout: connectTimeout}
 	if b := begunIn(x.r.Context()); b != nil { // the engine has tried one
-		x.start, x.target = b.start, b.target
+		x.start, x.target, x.header[requestID] = b.start, b.target, []string{b.id}
 		if !b.failure.stale {
 			x.fault(b.target, b.failure.err)
 		}
@@ -356,7 +356,7 @@ func (x *exchange) finish() {
 		Time: x.start, Client: x.from.addr.Addr().Unmap().String(), Method: x.r.Method, Host: x.r.Host, Path: x.r.URL.Path,
 		Status: x.out.status, Bytes: x.out.bytes, Duration: time.Since(x.start),
 		Route: x.route.name, Service: x.route.Service, Retries: x.out.retries, RequestID: x.header.Get(requestID),
-		TraceID: traceID(x.r.Header.Get("Traceparent")),
+		TraceID: traceID(strings.Join(x.r.Header["Traceparent"], ",")),
 	}
 	if x.target != nil {
 		a.Backend, a.Release = x.target.id, x.target.release

@@ -24,6 +24,7 @@ type begun struct {
 	target  *target
 	failure *failure
 	start   time.Time
+	id      string // of the request, as the backend got it
 }
 
 type slotKey struct{}

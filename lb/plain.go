@@ -113,7 +113,10 @@ func (q *plainRequest) field(name, value []byte) fate {
 			q.id = value
 		}
 	case len("traceparent"):
-		if q.trace == nil && is(name, "traceparent") {
+		if is(name, "traceparent") {
+			if q.trace != nil {
+				value = name[:0] // two are as none
+			}
 			q.trace = value
 		}
 	case len("proxy-connection"), len("proxy-authenticate"), len("proxy-authorization"):

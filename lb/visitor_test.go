@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -224,6 +225,42 @@ func TestHSTSByHTTPSOnly(t *testing.T) {
 		if got := strings.Join(resp.Header["Strict-Transport-Security"], "|"); got != want {
 			t.Errorf("%s: %q, want %q", url, got, want)
 		}
+	}
+}
+
+func TestTraceID(t *testing.T) {
+	const trace, span = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
+	const rest = "-" + trace + "-" + span + "-01"
+	for parent, valid := range map[string]bool{
+		"00" + rest: true, "01" + rest: true, "01" + rest + "-more": true,
+		"": false, "ff" + rest: false, "0g" + rest: false, "00" + rest + "-more": false, "01" + rest + "0": false, "00" + rest[:len(rest)-1]: false,
+		"00" + strings.ToUpper(rest): false, "01" + rest + ",01" + rest: false, "00" + strings.ReplaceAll(rest, "-", "0"): false,
+		"00" + strings.Replace(rest, trace, strings.Repeat("0", 32), 1): false, "00" + strings.Replace(rest, span, strings.Repeat("0", 16), 1): false,
+	} {
+		if got := traceID(parent); (got == trace) != valid || !valid && got != "" {
+			t.Errorf("%q: %q", parent, got)
+		}
+	}
+}
+
+// The app that a request has ended and the line in the access log name it in the same way, also if the engine had begun with it.
+func TestFailedRequestKeepsItsID(t *testing.T) {
+	log := NewAccessLog("mm1")
+	in := startIngress(t, Server{})
+	in.cfg.Access = log
+	seen := make(chan string, 1)
+	b, _ := backend(t, "a", func(_ http.ResponseWriter, r *http.Request) {
+		seen <- r.Header.Get(requestID)
+		panic(http.ErrAbortHandler)
+	})
+	in.route(t, Options{}, b)
+	r := in.request(t, "POST", "/", nil)
+	r.Header["Traceparent"] = slices.Repeat([]string{"00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"}, 2)
+	in.do(t, r)
+	<-log.wake
+	lines, _ := log.take(nil)
+	if id := <-seen; lines[0].RequestID != id || lines[0].TraceID != "" {
+		t.Errorf("the app got %s: %+v", id, lines[0])
 	}
 }
 

@@ -22,6 +22,8 @@ import (
 	"appliance/raft/wire"
 	"appliance/sched/runtime"
 	"appliance/sched/runtime/logs"
+
+	"golang.org/x/sys/unix"
 )
 
 // PathAccess is where every node with ingress returns its access log.
@@ -81,6 +83,12 @@ func (f *accessFile) Write(lines []byte) (n int, err error) {
 			return 0, err
 		}
 		if f.size, err = f.file.Seek(0, io.SeekEnd); err != nil {
+			return 0, err
+		}
+	}
+	// All or nothing, on file systems that can reserve space: the next line would continue a part of one.
+	if end, err := f.file.Seek(0, io.SeekEnd); err == nil {
+		if err := unix.Fallocate(int(f.file.Fd()), unix.FALLOC_FL_KEEP_SIZE, end, int64(len(lines))); err == unix.ENOSPC || err == unix.EDQUOT {
 			return 0, err
 		}
 	}
@@ -148,8 +156,11 @@ func (lw *lineWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// isOf reports whether a request was for the app, or for one of the project.
+// isOf reports whether a request was for the app, or for one of the project. Dropped lines may have been.
 func (lw *lineWriter) isOf(line []byte) bool {
+	if bytes.Contains(line, []byte(`,"dropped":`)) {
+		return lw.tail == 0 // they could displace all requests
+	}
 	_, rest, ok := bytes.Cut(line, []byte(`"service":"`+lw.app))
 	return ok && len(rest) > 0 && bytes.IndexByte([]byte(`"#/`), rest[0]) >= 0 // the end, a port, a service
 }

@@ -18,6 +18,7 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
+	"appliance/raft/needs"
 )
 
 // withIngress returns a cluster of nodes whose id is also their address.
@@ -172,4 +173,21 @@ func TestFollowANodeThatFails(t *testing.T) {
 			t.Errorf("%q, %v", &out, err)
 		}
 	})
+}
+
+// A full disk leaves whole lines, and the readers of one app hear that some are missing.
+func TestAccessLogOnAFullDisk(t *testing.T) {
+	f := &accessFile{path: filepath.Join(needs.Disk(t, "64k"), "log")}
+	defer func() { f.file.Close() }()
+	const line, dropped = `{"time":"1","service":"/test/web"}` + "\n", `{"time":"2","dropped":9000}` + "\n"
+	for i, lines := range []string{line, strings.Repeat(line, 9000), dropped} {
+		if _, err := f.Write([]byte(lines)); (err != nil) != (i == 1) {
+			t.Fatal(i, err)
+		}
+	}
+	all, err := os.ReadFile(f.path)
+	var shown bytes.Buffer
+	if _, _ = (&lineWriter{w: &shown, app: "/test/web"}).Write(all); err != nil || shown.String() != line+dropped {
+		t.Errorf("%.200q, %v", &shown, err)
+	}
 }

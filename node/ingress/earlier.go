@@ -3,6 +3,7 @@ package ingress
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -22,8 +23,9 @@ import (
 type Earlier struct{ Dir string }
 
 const (
-	pathEarlierDrain = "/drain"
-	pathEarlierStop  = "/stop"
+	pathEarlierDrain    = "/drain"
+	pathEarlierStop     = "/stop"
+	pathEarlierRequests = "/requests"
 	// earlierTimeout is how long such a process may take until it sends a stopping task no
 	// new requests. It has little to do.
 	earlierTimeout = time.Second
@@ -50,6 +52,10 @@ func (e Earlier) Serve(ctx context.Context, p *lb.Proxy, stop func()) error {
 		p.Withdraw(task)
 		_ = http.NewResponseController(w).Flush()
 		_ = p.Drained(r.Context(), task) // after an error nobody waits for the response
+	})
+	mux.HandleFunc("GET "+pathEarlierRequests, func(w http.ResponseWriter, r *http.Request) {
+		_, n := p.Paused(servicesOf(r.URL.Query().Get("app")))
+		fmt.Fprint(w, n)
 	})
 	srv := &http.Server{Handler: mux, ReadHeaderTimeout: earlierTimeout}
 	end := context.AfterFunc(ctx, func() { srv.Close() })
@@ -87,6 +93,26 @@ func (e Earlier) withdraw(ctx context.Context, task string) (drained func()) {
 		}
 		wg.Wait()
 	}
+}
+
+// requests returns how many requests to an app, or to a project, are in progress in these processes.
+func (e Earlier) requests(app string) (sum int64) {
+	e.each(func(c *http.Client) {
+		c.Timeout = earlierTimeout
+		resp, err := c.Get("http://earlier" + pathEarlierRequests + "?app=" + url.QueryEscape(app))
+		if os.IsTimeout(err) {
+			sum++ // it may have some
+		}
+		if err != nil {
+			return // or it has just ended
+		}
+		defer resp.Body.Close()
+		var n int64
+		if _, err := fmt.Fscan(resp.Body, &n); err == nil && resp.StatusCode == http.StatusOK { // an older version does not tell
+			sum += n
+		}
+	})
+	return sum
 }
 
 type canceling struct {

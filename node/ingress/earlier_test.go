@@ -44,6 +44,14 @@ func TestEarlierProcessesFinishTheirRequests(t *testing.T) {
 	for proxy.InFlight("a") == 0 {
 		time.Sleep(time.Millisecond)
 	}
+	successor := &Drains{Proxy: lb.New(lb.Config{Log: slog.New(slog.DiscardHandler)}), Earlier: e}
+	for app, want := range map[string]int64{"web": 1, "other": 0} {
+		for tries := 0; successor.paused(ctx, pausedRequest{App: app}).Requests != want; tries++ {
+			if tries == 5 { // a busy machine may be later than earlierTimeout
+				t.Fatalf("a pause of %s does not wait for %d requests", app, want)
+			}
+		}
+	}
 	drained := make(chan struct{})
 	wait := e.withdraw(t.Context(), "a")
 	go func() { wait(); close(drained) }()

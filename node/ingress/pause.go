@@ -75,12 +75,18 @@ func (d *Drains) paused(ctx context.Context, req pausedRequest) (r pausedReply) 
 	ctx, cancel := context.WithTimeout(ctx, min(req.Wait, MaxPauseWait))
 	defer cancel()
 	for {
-		r.Paused, r.Requests = d.Proxy.Paused(func(service string) bool {
-			app, _, _ := strings.Cut(service, "#")
-			return model.Within(app, req.App)
-		})
+		r.Paused, r.Requests = d.Proxy.Paused(servicesOf(req.App))
+		r.Requests += d.Earlier.requests(req.App)
 		if r.Paused && r.Requests == 0 || sleep.For(ctx, pausePoll) != nil {
 			return r
 		}
+	}
+}
+
+// servicesOf chooses the services of an app, or of a project.
+func servicesOf(id string) func(service string) bool {
+	return func(service string) bool {
+		app, _, _ := strings.Cut(service, "#")
+		return model.Within(app, id)
 	}
 }
