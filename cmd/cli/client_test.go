@@ -239,3 +239,20 @@ func TestAnswerBeforeTheEndOfInput(t *testing.T) {
 		}
 	}
 }
+
+// A restore takes longer than other requests may.
+func TestUploadWaitsForItsAnswer(t *testing.T) {
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		time.Sleep(100 * time.Millisecond)
+		fmt.Fprint(w, "{}")
+	}))
+	defer srv.Close()
+	client, err := NewClient(srv.URL, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	client.http.Transport.(*http.Transport).ResponseHeaderTimeout = time.Millisecond // for requestTimeout
+	if err := client.upload(t.Context(), "/snapshot/restore", strings.NewReader("file"), &struct{}{}); err != nil {
+		t.Error(err)
+	}
+}

@@ -255,7 +255,11 @@ func printAdopted(p *ui.Printer, r api.RestoredSnapshot) {
 func (c *Client) upload(ctx context.Context, path string, file io.Reader, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
-	resp, err := c.do(ctx, http.MethodPost, path, file)
+	transport := c.http.Transport.(*http.Transport).Clone()
+	transport.ResponseHeaderTimeout = 0 // the node answers when it has stored all
+	defer transport.CloseIdleConnections()
+	patient := &Client{base: c.base, token: c.token, addr: c.addr, lab: c.lab, http: &http.Client{Transport: transport}}
+	resp, err := patient.do(ctx, http.MethodPost, path, file)
 	if err != nil {
 		return err
 	}

@@ -75,6 +75,7 @@ func (p *Passer) Pass(w http.ResponseWriter, r *http.Request) error {
 			Because("one of them has an older version; nothing was changed").Try("run it on a master (%s), or upgrade them: appliance upgrade", strings.Join(p.Names(), " "))
 	}
 	w.Header().Set("Content-Type", resp.Header.Get("Content-Type"))
+	w.Header()["Content-Length"] = resp.Header["Content-Length"] // see shell.Duplex
 	w.WriteHeader(resp.StatusCode)
 	_, _ = io.Copy(w, resp.Body) // an error means that the client or the master is gone
 	return nil
