@@ -55,7 +55,8 @@
 // the last third of a run of an hour has only calm scenarios. Tables with a history
 // are filled to their limit before each part.
 //
-// Sizes are measured after each scenario, without faults and under load, after two
+// Sizes are measured after each scenario (each third in the short set, which is not
+// judged by them), without faults and under load, after two
 // garbage collections (pools keep their content over one; a list of the whole audit
 // log leaves 33 MiB in them). The first 5 minutes, or the first tenth if that is
 // longer, are ignored; the medians of the first and the last third of the rest are

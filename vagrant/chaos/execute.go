@@ -126,10 +126,14 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		r.checkFollower(ctx, old)
 	}
 	verifyVolumes()
-	r.readVolumes(ctx, false)
+	group.Go(func() { r.readVolumes(ctx, false) })
+	group.Go(func() { r.monitor.compareHashes(ctx) })
 	r.readBack(ctx, &p)
-	r.monitor.compareHashes(ctx)
-	r.sizes = append(r.sizes, r.measure(ctx))
+	group.Wait()
+	short := r.o.For == 0 && slices.Equal(r.o.Scenarios, []string{"short"}) // it ends before growthTime
+	if !short || len(r.report.Scenarios)%3 == 0 {
+		r.sizes = append(r.sizes, r.measure(ctx))
+	}
 	if !sc.calm() {
 		r.calm = time.Since(r.began)
 	}

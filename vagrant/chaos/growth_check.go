@@ -83,7 +83,7 @@ func growth(early, late []Size) (percent float64, pairs int) {
 // because the leader needs more and changes; the rows of single machines are for
 // information.
 func (r *run) growth() {
-	if len(r.sizes) < 2 { // they are measured after each scenario, however long it takes
+	if len(r.sizes) < 2 { // they are measured between scenarios, however long those take
 		return
 	}
 	for _, role := range []string{vagrant.RoleMaster, vagrant.RoleAgent} {

@@ -82,7 +82,7 @@ var Scenarios = []Scenario{
 		{At: 2 * s, Do: fault.Loss, On: "all", For: 14 * s, Spec: Spec{Percent: 10}}}, false, false},
 	{"starved", "all machines are overloaded: 50 busy processes compete for each processor", 45 * s, []Step{
 		{At: 2 * s, Every: 40 * s, Do: fault.Busy, On: "all", For: 40 * s}}, false, false},
-	{"node-wiped", "an agent and the master that serves the app's volume lose their disks and join again", 20 * s, []Step{
+	{"node-wiped", "an agent and the master that serves the app's volume lose their disks and join again", 12 * s, []Step{
 		{At: 2 * s, Do: wipe, On: "ms2"},
 		{At: 4 * s, Do: wipe, On: "volume"}}, false, false},
 	{"volume-lost", "the master that serves the volumes is killed, frozen, partitioned, and loses power, each time until another one serves them", 16 * s, []Step{
