@@ -86,14 +86,8 @@ func TestUnreadEarlyAnswerEnds(t *testing.T) {
 }
 
 // A database that refuses a large packet says so and closes, while its client still sends.
-func TestTunnelPassesLastWords(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	in := startIngress(t, Server{})
-	addr := serveTCP(t, &TCPServer{Proxy: in.Proxy, Service: "svc"}).String()
+func TestTunnelPassesDataBeforeAReset(t *testing.T) {
+	in, addr, l := startTunnel(t)
 	for _, header := range []int{0, 1} { // with one, the engine hands over
 		in.route(t, Options{}, Backend{ID: fmt.Sprint(header), Addr: l.Addr().String(), ProxyProtocol: header})
 		missed := 0
@@ -116,7 +110,7 @@ func TestTunnelPassesLastWords(t *testing.T) {
 			if err == nil {
 				continue
 			}
-			if missed++; missed > 2*header { // a busy machine may be later than lastWords
+			if missed++; missed > 2*header { // a busy machine may be later than resetDelay
 				t.Fatalf("PROXY header %d, round %d: %q, %v", header, round, got, err)
 			}
 		}

@@ -254,7 +254,7 @@ func (e *tunnelEnd) Expired() {
 // cut ends both connections so that both sides notice that something is missing.
 func (t *tunnel) cut() {
 	for _, e := range []*tunnelEnd{&t.client, &t.backend} {
-		if t.opened && e.Dead() && (e.pipe == nil || e.pipe.Empty()) && !e.to.Pending() { // see lastWords
+		if t.opened && e.Dead() && (e.pipe == nil || e.pipe.Empty()) && !e.to.Pending() { // see resetDelay
 			if n := e.ReadRest(t.w.in[:inputSize]); n > 0 {
 				_ = e.to.Write(t.w.in[:n]) // it ends anyway
 			}

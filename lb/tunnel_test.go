@@ -148,16 +148,21 @@ func TestTunnelsMoveToAnotherWorker(t *testing.T) {
 	clients.Wait()
 }
 
-// What breaks off on one side does not look complete on the other, whoever serves it: with a
-// PROXY header that is not the engine.
-func TestTunnelPassesResets(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+// startTunnel returns an ingress, the address of its public port for "svc", and a listener for a backend.
+func startTunnel(t *testing.T) (in *ingress, addr string, app net.Listener) {
+	app, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer l.Close()
-	in := startIngress(t, Server{})
-	addr := serveTCP(t, &TCPServer{Proxy: in.Proxy, Service: "svc"}).String()
+	t.Cleanup(func() { app.Close() })
+	in = startIngress(t, Server{})
+	return in, serveTCP(t, &TCPServer{Proxy: in.Proxy, Service: "svc"}).String(), app
+}
+
+// What breaks off on one side does not look complete on the other, whoever serves it: with a
+// PROXY header that is not the engine.
+func TestTunnelPassesResets(t *testing.T) {
+	in, addr, l := startTunnel(t)
 	for _, header := range []int{0, 1} {
 		in.route(t, Options{}, Backend{ID: fmt.Sprint(header), Addr: l.Addr().String(), ProxyProtocol: header})
 		for _, byClient := range []bool{false, true} {

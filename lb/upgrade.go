@@ -70,9 +70,9 @@ type halfCloser interface{ CloseWrite() error }
 // closed.
 const lingerLimit = 5 * time.Minute
 
-// lastWords is how long the other direction continues after one has failed. A server that refuses a client says why, and
+// resetDelay is how long the other direction continues after one has failed. A server that refuses a client says why, and
 // resets the connection if it has not read all.
-const lastWords = 100 * time.Millisecond
+const resetDelay = 100 * time.Millisecond
 
 // relay copies bytes both ways (in the kernel where both are TCP) between a client
 // and a backend, and returns how many went to the client. It forwards half-closes.
@@ -88,7 +88,7 @@ func relay(a, b net.Conn) (toA int64) {
 		if hc, ok := dst.(halfCloser); ok && err == nil && !failed.Load() && hc.CloseWrite() == nil {
 			_ = dst.SetReadDeadline(time.Now().Add(lingerLimit))
 		} else if !failed.Swap(true) {
-			time.AfterFunc(lastWords, cut)
+			time.AfterFunc(resetDelay, cut)
 		}
 		return n
 	}

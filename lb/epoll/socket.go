@@ -276,7 +276,8 @@ func (s *Socket) fail(err error) {
 	s.err, s.readable, s.half, s.dead = err, true, true, true
 }
 
-// ReadRest returns what had arrived before the connection broke, which Read does not after a failed Write.
+// ReadRest reads what had arrived before the connection broke, which Read does not after a failed Write. It returns
+// the number of bytes: 0 if there are none, or after an error.
 func (s *Socket) ReadRest(b []byte) int {
 	if s.loop == nil {
 		return 0

@@ -166,7 +166,7 @@ func describe(s restic.Snapshot) Backup {
 // Changes that follow one another may be in different parts: the state is from the beginning, each
 // volume from the moment when it was copied.
 //
-// If keep is not 0, it then deletes old backups of this cluster until that many are left.
+// If keep is not 0, it then deletes old backups of this cluster until that many are left, also if the disk is full.
 func (s *Service) Create(ctx context.Context, p Place, keep int, report func(string)) (Backup, error) {
 	storage, err := p.storage()
 	if err != nil {
@@ -270,39 +270,44 @@ func (s *Service) record(ctx context.Context, c *command.RecordBackup) {
 	}
 }
 
-// prune deletes the oldest backups of this cluster until keep are left. It always leaves the newest one that lacks
-// nothing, for each volume that is damaged there the newest one with that volume intact, and for each part that
-// the newest backup lacks or has damaged the last one that has it: a hook that always fails makes all incomplete.
-// On a full disk it also deletes what failed backups have left.
+// prune deletes the backups of this cluster that are obsolete. On a full disk it also deletes what failed backups have left.
 func (s *Service) prune(ctx context.Context, repo *restic.Repository, keep int, full bool) error {
 	return repo.Locked(ctx, true, func(ctx context.Context) error {
 		all, err := s.own(ctx, repo)
 		switch {
-		case err != nil, len(all) <= keep && !full:
+		case err != nil:
 			return err
-		case len(all) <= keep:
-			return repo.Free(ctx, nil)
+		case full:
+			return repo.Free(ctx, obsolete(all, keep))
+		case len(all) > keep:
+			return repo.Prune(ctx, obsolete(all, keep))
 		}
-		needed := []int{lastComplete(all)}
-		if i := needed[0]; i >= 0 {
-			for _, volume := range describe(all[i]).Damaged {
-				needed = append(needed, lastComplete(all, volume))
-			}
-		}
-		for _, part := range describe(all[len(all)-1]).flawed() {
-			needed = append(needed, newest(all, func(b Backup) bool { return !slices.Contains(b.flawed(), part) }))
-		}
-		var old []restic.Snapshot
-		for i, b := range all[:len(all)-keep] {
-			if !slices.Contains(needed, i) {
-				old = append(old, b)
-			}
-		}
-		if full {
-			return repo.Free(ctx, old)
-		}
-		return repo.Prune(ctx, old)
+		return nil
 	})
+}
+
+// obsolete returns the backups before the last keep. It always leaves the newest one that lacks nothing, for each volume
+// that is damaged there the newest one with that volume intact, and for each part that the newest backup lacks or has
+// damaged the last one that has it: a hook that always fails makes all incomplete.
+func obsolete(all []restic.Snapshot, keep int) (old []restic.Snapshot) {
+	if len(all) <= keep {
+		return nil
+	}
+	needed := []int{lastComplete(all)}
+	if i := needed[0]; i >= 0 {
+		for _, volume := range describe(all[i]).Damaged {
+			needed = append(needed, lastComplete(all, volume))
+		}
+	}
+	for _, part := range describe(all[len(all)-1]).flawed() {
+		needed = append(needed, newest(all, func(b Backup) bool { return !slices.Contains(b.flawed(), part) }))
+	}
+	for i, b := range all[:len(all)-keep] {
+		if !slices.Contains(needed, i) {
+			old = append(old, b)
+		}
+	}
+	return old
 }
 
 // readAgain is how much of a backup is read again at once, in bytes.
@@ -347,7 +352,7 @@ func (s *Service) write(ctx context.Context, repo *restic.Repository, report fun
 // newest returns the files of this cluster's newest backup, none if there is no backup or that is damaged.
 func (s *Service) newest(ctx context.Context, repo *restic.Repository) (map[string]restic.File, error) {
 	all, err := s.own(ctx, repo)
-	if err = s.despite(err); err != nil || len(all) == 0 {
+	if err = s.ignoreDamage(err); err != nil || len(all) == 0 {
 		return nil, err
 	}
 	files, err := repo.Files(ctx, all[len(all)-1])
@@ -358,8 +363,8 @@ func (s *Service) newest(ctx context.Context, repo *restic.Repository) (map[stri
 	return files, err
 }
 
-// despite returns an error of backups, unless it only says that some are damaged. The others can be used.
-func (s *Service) despite(err error) error {
+// ignoreDamage returns an error of backups, unless it only says that some are damaged. The others can be used.
+func (s *Service) ignoreDamage(err error) error {
 	if errors.Is(err, restic.ErrDamaged) {
 		s.Log.Warn("a backup cannot be read", "err", err)
 		return nil
@@ -502,5 +507,5 @@ func (s *Service) List(ctx context.Context, p Place) ([]Backup, error) {
 	for _, s := range all {
 		out = append(out, describe(s))
 	}
-	return out, p.explain(s.despite(err))
+	return out, p.explain(s.ignoreDamage(err))
 }

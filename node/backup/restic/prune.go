@@ -99,7 +99,7 @@ func (r *Repository) used(ctx context.Context, except []Snapshot) (map[ID]bool, 
 	return used, r.index.partial
 }
 
-// repack stores the used pieces of packs with no more than a share of them again, and returns the packs that
+// repack stores the used pieces of a pack again if they are at most a share of its bytes, and returns the packs that
 // are to stay. It does the same if a pack has a piece that another one has, too, as after two backups
 // at the same time: the index has each piece once, and restic wants it to describe whole packs.
 func (r *Repository) repack(ctx context.Context, used map[ID]bool, share float64) (keep []packIndex, err error) {

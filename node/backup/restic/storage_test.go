@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
@@ -91,6 +92,27 @@ func TestFolderOfS3IsNoFile(t *testing.T) {
 	}
 	if list, err := s.List(t.Context(), "."); err != nil || len(list) > 0 {
 		t.Errorf("%v, %v", list, err)
+	}
+}
+
+// Buckets with Object Lock refuse an object without a checksum (Amazon S3 API, PutObject).
+func TestS3SendsAChecksum(t *testing.T) {
+	sums := make(chan string, 1)
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		sums <- r.Header.Get("Content-MD5")
+	}))
+	defer server.Close()
+	s, err := S3("s3:"+server.URL+"/bucket", &S3Keys{ID: "id", Secret: "secret", Region: "here"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	if err := s.Save(t.Context(), "file", []byte("abc")); err != nil {
+		t.Fatal(err)
+	}
+	if got := <-sums; got != "kAFQmDzST7DWlj99KOF/cg==" { // RFC 1321, A.5
+		t.Errorf("Content-MD5: %q", got)
 	}
 }
 

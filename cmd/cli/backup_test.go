@@ -1,0 +1,18 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+)
+
+// An address of restic that we do not have is not taken for a directory, whose name would be stored with its password.
+func TestRepositoryArgument(t *testing.T) {
+	for arg, valid := range map[string]bool{
+		"/mnt/backup": true, "backup": true, "./10:30": true, "/mnt/10:30": true, "s3:host/bucket": true, "sftp:host:/b": true,
+		"rest:https://me:hunter2@host/": false, "b2:bucket:path": false, "https://me:hunter2@host/": false,
+	} {
+		if got, err := repository(arg); (err == nil) != valid || err != nil && strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("%s: %q, %v", arg, got, err)
+		}
+	}
+}
