@@ -36,12 +36,13 @@ func (r *Runtime) Exec(ctx context.Context, id string, spec runtime.ExecSpec) (i
 	// Unique also after a restart of this process: the shim keeps the names.
 	name := fmt.Sprintf("x%x-%d", time.Now().UnixNano(), execCount.Add(1))
 	stdin := newStdin(spec.Stdin)
-	p, err := task.Exec(nsctx, name, proc, cio.NewCreator(r.streams(spec, stdin)...))
+	out := new(execOutput)
+	p, err := task.Exec(nsctx, name, proc, cio.NewCreator(r.streams(spec, stdin, out)...))
 	if err != nil {
 		return 0, wrap(err, "exec in container %s", id)
 	}
 	cleanup := context.WithoutCancel(nsctx)
-	defer func() { _, _ = p.Delete(cleanup, client.WithProcessKill) }() // otherwise it is deleted with the container
+	defer deleteExec(cleanup, p, out)
 	exited, err := p.Wait(cleanup)
 	if err != nil {
 		return 0, wrap(err, "exec in container %s", id)
@@ -58,10 +59,23 @@ func (r *Runtime) Exec(ctx context.Context, id string, spec runtime.ExecSpec) (i
 		defer stop()
 		go resize(resizeCtx, p, spec.Resize)
 	}
-	return waitExec(ctx, cleanup, p, exited)
+	return waitExec(ctx, cleanup, p, exited, out)
 }
 
-func waitExec(ctx, cleanup context.Context, p client.Process, exited <-chan client.ExitStatus) (int, error) {
+// deleteExec deletes a command and ends its output. After an error it is deleted with the container.
+func deleteExec(ctx context.Context, p client.Process, out *execOutput) {
+	if out.leftOpen { // the shim would wait 10 s for the end of the output; it deletes the command when this call ends, too
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Second)
+		defer cancel()
+	}
+	if _, err := p.Delete(ctx, client.WithProcessKill); err != nil && out.leftOpen {
+		_ = p.IO().Close() // nothing is written to these
+		p.IO().Wait()
+	}
+}
+
+func waitExec(ctx, cleanup context.Context, p client.Process, exited <-chan client.ExitStatus, out *execOutput) (int, error) {
 	var st client.ExitStatus
 	select {
 	case st = <-exited:
@@ -73,8 +87,52 @@ func waitExec(ctx, cleanup context.Context, p client.Process, exited <-chan clie
 	if err := st.Error(); err != nil {
 		return 0, runtime.Fail(nil, err, "exec")
 	}
-	p.IO().Wait() // all output has been written
-	return int(st.ExitCode()), nil
+	return int(st.ExitCode()), out.await(ctx, p.IO())
+}
+
+const (
+	// outputGrace is how long a command waits after its end for the output of processes that it has started, as with Docker.
+	outputGrace = 2 * time.Second
+	outputPoll  = 20 * time.Millisecond
+)
+
+// execOutput knows how many streams of a command are being written to their receiver.
+type execOutput struct {
+	writing  atomic.Int32
+	leftOpen bool // by other processes, when await returned
+}
+
+type stream struct {
+	io.Writer
+	of *execOutput
+}
+
+func (s stream) Write(p []byte) (int, error) {
+	s.of.writing.Add(1)
+	defer s.of.writing.Add(-1)
+	return s.Writer.Write(p)
+}
+
+// await returns when all output has been written, or after outputGrace. Time that a slow receiver takes does not count.
+func (o *execOutput) await(ctx context.Context, streams cio.IO) error {
+	done := make(chan struct{})
+	go func() { streams.Wait(); close(done) }() // until the process is deleted
+	tick := time.NewTicker(outputPoll)
+	defer tick.Stop()
+	for left := outputGrace; left > 0; {
+		select {
+		case <-done:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-tick.C:
+			if o.writing.Load() == 0 {
+				left -= outputPoll
+			}
+		}
+	}
+	o.leftOpen = true
+	return nil
 }
 
 func (r *Runtime) execProcess(ctx context.Context, c client.Container, spec runtime.ExecSpec) (*specs.Process, error) {
@@ -137,7 +195,7 @@ func (s *stdin) onEOF(f func()) (stop func()) {
 	}
 }
 
-func (r *Runtime) streams(spec runtime.ExecSpec, in *stdin) []cio.Opt {
+func (r *Runtime) streams(spec runtime.ExecSpec, in *stdin, of *execOutput) []cio.Opt {
 	out, errw := spec.Stdout, spec.Stderr
 	if out == nil {
 		out = io.Discard
@@ -149,7 +207,7 @@ func (r *Runtime) streams(spec runtime.ExecSpec, in *stdin) []cio.Opt {
 	if spec.Stdin != nil {
 		reader = in
 	}
-	opts := []cio.Opt{cio.WithStreams(reader, out, errw), cio.WithFIFODir(r.cfg.fifos())}
+	opts := []cio.Opt{cio.WithStreams(reader, stream{out, of}, stream{errw, of}), cio.WithFIFODir(r.cfg.fifos())}
 	if spec.TTY {
 		opts = append(opts, cio.WithTerminal)
 	}

@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"appliance/sched/runtime"
 )
@@ -21,6 +23,7 @@ var ioTests = map[string]func(*testing.T, *suite){
 	"LogsTail":         testLogsTail,
 	"Exec":             testExec,
 	"ExecStdin":        testExecStdin,
+	"ExecLeavesChild":  testExecLeavesChild,
 	"ExecNotRunning":   testExecNotRunning,
 	"ExecCancelled":    testExecCancelled,
 	"Mounts":           testMounts,
@@ -111,6 +114,20 @@ func testExecStdin(t *testing.T, s *suite) {
 	code, err := s.rt.Exec(ctx(t), id, runtime.ExecSpec{Args: []string{"/app", "cat"}, Stdin: strings.NewReader(in), Stdout: &out})
 	if err != nil || code != 0 || out.String() != in {
 		t.Errorf("code %d, %v, %d of %d bytes came back", code, err, out.Len(), len(in))
+	}
+}
+
+// As a hook of a backup does that holds a lock in the background. All output arrives, however late it is read.
+func testExecLeavesChild(t *testing.T, s *suite) {
+	s.needs(t, s.info.Features.Processes, "child processes")
+	id := s.start(t, s.spec(t, "run"))
+	r, w := io.Pipe()
+	got := make(chan []byte)
+	time.AfterFunc(3*time.Second, func() { all, _ := io.ReadAll(r); got <- all })
+	code, err := s.rt.Exec(ctx(t), id, runtime.ExecSpec{Args: []string{"/app", "beside", "lines", "9000", "0"}, Stdout: w})
+	w.Close()
+	if out := <-got; err != nil || code != 0 || bytes.Count(out, []byte("\n")) != 9000 {
+		t.Errorf("code %d, %v, %d bytes", code, err, len(out))
 	}
 }
 
