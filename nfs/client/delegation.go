@@ -457,6 +457,8 @@ func (d *delegation) watch() {
 		case err != nil || r.Bool():
 			d.c.giveBack(d)
 			return
+		case r.Len() > 0:
+			d.tree.SetMaxBytes(r.U64())
 		}
 		select {
 		case <-d.over:

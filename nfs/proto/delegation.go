@@ -15,7 +15,8 @@ const (
 	ProcChange = 3
 	// ProcRead reads data: inode, offset, length, number of the last change before.
 	ProcRead = 4
-	// ProcRecalled returns true when another client wants to use the volume, or false after some time.
+	// ProcRecalled returns true when another client wants to use the volume, or false after some time or a change of
+	// the quota; then the quota, unless the server is an older one.
 	ProcRecalled = 5
 	// ProcReturn ends the delegation.
 	ProcReturn = 6

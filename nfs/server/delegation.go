@@ -27,6 +27,8 @@ type delegation struct {
 	recall chan struct{} // closed when another client wants to use the volume
 	since  time.Time     // of the recall; guarded by export.mu
 	ended  chan struct{}
+	// resized has a value when the quota has changed. The client checks that, and asks nothing while it refuses writes.
+	resized chan struct{}
 
 	mu    sync.Mutex    // held while changes are executed; after export.mu
 	next  uint32        // number of the next change
@@ -189,7 +191,7 @@ func (c *conn) delegate(id proto.SessionID, args *xdr.Decoder, e *xdr.Encoder) (
 			x.oldSess = remove(x.oldSess, id)
 		}
 		d = &delegation{id: id, c: cl, table: table, next: last + 1, lsn: lsn,
-			recall: make(chan struct{}), ended: make(chan struct{}), moved: make(chan struct{})}
+			recall: make(chan struct{}), ended: make(chan struct{}), moved: make(chan struct{}), resized: make(chan struct{}, 1)}
 		x.delegation.Store(d)
 		x.awaited.Store(false)
 	}
@@ -354,13 +356,29 @@ func (c *conn) readDelegated(d *delegation, args *xdr.Decoder, e *xdr.Encoder) (
 func (c *conn) awaitRecall(d *delegation, e *xdr.Encoder) {
 	t := time.NewTimer(recallPoll)
 	defer t.Stop()
+	recalled := false
 	select {
 	case <-d.recall:
-		e.Bool(true)
-		return
+		recalled = true
+	case <-d.resized:
 	case <-d.ended:
 	case <-c.gone:
 	case <-t.C:
 	}
-	e.Bool(false)
+	e.Bool(recalled)
+	e.U64(c.x.vol.MaxBytes())
+}
+
+// resize changes the quota.
+func (x *export) resize(maxBytes uint64) {
+	if x.vol.MaxBytes() == maxBytes {
+		return
+	}
+	x.vol.SetMaxBytes(maxBytes)
+	if d := x.delegation.Load(); d != nil {
+		select {
+		case d.resized <- struct{}{}:
+		default:
+		}
+	}
 }

@@ -487,6 +487,22 @@ func TestQuotaShrinksWhileAlone(t *testing.T) {
 	})
 }
 
+// A host that refuses writes sends nothing to which the reply could have the quota.
+func TestQuotaChangesWhileAloneAndIdle(t *testing.T) {
+	alone(t, func(r *rig, a *host) {
+		f := r.file(a.Client, "f")
+		must(t, f.Commit(never))
+		for i, limit := range []uint64{1000, 1 << 30, 1000, 0} {
+			mustExport(r).resize(limit)
+			synctest.Wait()
+			if err := f.Write(never, uint64(i)<<20, make([]byte, 2000)); (err == syscall.ENOSPC) != (limit == 1000) {
+				t.Errorf("with a limit of %d: %v", limit, err)
+			}
+			must(t, f.Commit(never))
+		}
+	})
+}
+
 // commits are the ways in which a host learns the result of its changes.
 var commits = map[string]func(*rig, *host, *nfsclient.File) error{
 	"reply": func(r *rig, a *host, f *nfsclient.File) error { return f.Commit(r.within(time.Minute)) },

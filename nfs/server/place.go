@@ -86,7 +86,7 @@ func (s *Server) Lead(name string, t Term) error {
 	if x, err := s.export(name); err == nil {
 		if x.primary != nil {
 			x.primary.Want(t.Wanted)
-			x.vol.SetMaxBytes(t.MaxBytes)
+			x.resize(t.MaxBytes)
 		}
 		return nil
 	}
