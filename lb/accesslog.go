@@ -19,7 +19,7 @@ type Access struct {
 	Client    string        // address of the visitor
 	Method    string        //
 	Host      string        //
-	Path      string        // without the query, which may have passwords
+	Path      string        // as it came, but without the query, which may have passwords
 	Status    int           // 0: no response
 	Bytes     int64         // of the response's body
 	Duration  time.Duration // whole exchange

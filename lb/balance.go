@@ -30,7 +30,7 @@ func (x *exchange) pick(tried []*target) *target {
 	if o.rules.Sticky != "" {
 		for _, c := range x.r.CookiesNamed(o.rules.Sticky) {
 			for _, t := range x.pool.targets {
-				if t.mark == c.Value && !contains(tried, t) && t.available(now) {
+				if t.mark == c.Value && !contains(tried, t) && (t.failedOnce() || t.available(now)) {
 					return t
 				}
 			}
@@ -123,12 +123,18 @@ func (x *exchange) stick(name string, h http.Header) {
 		}
 	}
 	path := "/" // for all routes of the app, unless that would replace the cookie of another one
+	rival := func(r Route) bool {
+		return AppOf(r.Service) != AppOf(x.route.Service) && r.Rules != nil && r.Rules.Sticky == name
+	}
 	x.p.live.Load().table.each(x.r.Host, func(routes []Route) bool {
-		if slices.ContainsFunc(routes, func(r Route) bool { return r.Service != x.route.Service && r.Rules != nil && r.Rules.Sticky == name }) {
+		if slices.ContainsFunc(routes, rival) {
 			path = cmp.Or(x.route.PathPrefix, "/")
 		}
 		return false
 	})
-	c := http.Cookie{Name: name, Value: x.target.mark, Path: path, HttpOnly: true, Secure: x.from.https, SameSite: http.SameSiteLaxMode}
+	c := http.Cookie{Name: name, Value: x.target.mark, Path: path, HttpOnly: true, Secure: x.from.https}
+	if c.Secure { // it grants nothing, and a visitor who returns from a login at another site must have it
+		c.SameSite = http.SameSiteNoneMode
+	}
 	h.Add("Set-Cookie", c.String())
 }

@@ -221,7 +221,7 @@ func (c *client) choose() bool {
 	c.tally, c.target, c.limit, c.start, c.out = pool.tally, t, o.ResponseTimeout, c.w.Now(), outcome{}
 	c.show = o.ShowBackend
 	if p.cfg.Access != nil {
-		c.access = Access{Path: strings.Clone(path), Route: route.name, Service: route.Service}
+		c.access = Access{Path: strings.Clone(raw), Route: route.name, Service: route.Service}
 	}
 	return true
 }

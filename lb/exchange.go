@@ -262,9 +262,6 @@ func (x *exchange) attempt(t *target, fresh bool, timeout time.Duration) *failur
 	}
 	f := x.roundTrip(t, u)
 	if f == nil {
-		if t.healthy() {
-			x.p.log.Info("backend answers again", "service", t.service, "task", t.id, "addr", t.addr)
-		}
 		return nil
 	}
 	f.stale = u.reused && !isTimeout(f.err)
@@ -272,6 +269,13 @@ func (x *exchange) attempt(t *target, fresh bool, timeout time.Duration) *failur
 		x.fault(t, f.err)
 	}
 	return f
+}
+
+// answered ends the ejection of a target. The head of a response is enough: its body may last for hours.
+func (p *Proxy) answered(t *target) {
+	if t.healthy() {
+		p.log.Info("backend answers again", "service", t.service, "task", t.id, "addr", t.addr)
+	}
 }
 
 // fault ejects a target, if the error is its own. A response timeout is not:
@@ -352,8 +356,9 @@ func (x *exchange) finish() {
 	if x.p.cfg.Access == nil {
 		return
 	}
+	path, _, _ := strings.Cut(requestTarget(x.r.RequestURI), "?")
 	a := Access{
-		Time: x.start, Client: x.from.addr.Addr().Unmap().String(), Method: x.r.Method, Host: x.r.Host, Path: x.r.URL.Path,
+		Time: x.start, Client: x.from.addr.Addr().Unmap().String(), Method: x.r.Method, Host: x.r.Host, Path: path,
 		Status: x.out.status, Bytes: x.out.bytes, Duration: time.Since(x.start),
 		Route: x.route.name, Service: x.route.Service, Retries: x.out.retries, RequestID: x.header.Get(requestID),
 		TraceID: traceID(strings.Join(x.r.Header["Traceparent"], ",")),

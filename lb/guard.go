@@ -100,7 +100,7 @@ func (o *options) guard(x *exchange, m *memory) bool {
 		x.page(http.StatusForbidden, "Forbidden", "This address may not use the app: "+addr.String()+".")
 		return true
 	}
-	if limit := o.rules.RateLimit; limit != nil {
+	if limit := o.rules.RateLimit; limit != nil && !o.preflight(x.r) { // it would take the turn of the request that it announces
 		if wait := m.take(visitorKey(addr), limit, x.start); wait > 0 {
 			x.w.Header().Set("Retry-After", strconv.Itoa(int(wait/time.Second)+1))
 			x.page(http.StatusTooManyRequests, "Too many requests", fmt.Sprintf("Wait %s.", wait.Round(time.Millisecond)))

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -276,7 +277,7 @@ func TestVisitorsReturnToTheirInstance(t *testing.T) {
 		t.Fatal(resp.Header)
 	}
 	cookie := resp.Cookies()[0]
-	if !cookie.HttpOnly || cookie.Path != "/" {
+	if !cookie.HttpOnly || cookie.Path != "/" || cookie.SameSite != 0 {
 		t.Errorf("%+v", cookie)
 	}
 	if again := in.ask(t, "GET", map[string]string{"Cookie": cookie.String()}).Cookies(); len(again) > 0 {
@@ -301,6 +302,68 @@ func TestVisitorsReturnToTheirInstance(t *testing.T) {
 		r.AddCookie(cookie)
 		if code, body := in.do(t, r); code != 200 || body == id {
 			t.Errorf("%d by %s, which stops", code, body)
+		}
+	}
+}
+
+// An instance that breaks the request of one visitor keeps the others. One that breaks all loses them.
+func TestOneFailureMovesNoOtherVisitor(t *testing.T) {
+	in := startIngress(t, Server{})
+	var broken atomic.Bool
+	a, _ := backend(t, "a", func(w http.ResponseWriter, r *http.Request) {
+		if broken.Load() {
+			panic(http.ErrAbortHandler)
+		}
+		w.Header().Set("Connection", "close") // a pooled connection that breaks ejects nobody
+		named("a")(w, r)
+	})
+	b, _ := backend(t, "b", named("b"))
+	in.rules(t, model.Route{Sticky: "lb"}, a, b)
+	post := func() string {
+		r := in.request(t, "POST", "/", nil)
+		r.AddCookie(&http.Cookie{Name: "lb", Value: mark("a")})
+		_, body := in.do(t, r)
+		return body
+	}
+	broken.Store(true)
+	post()
+	broken.Store(false)
+	if got := post(); got != "a" {
+		t.Errorf("after one failure: %q", got)
+	}
+	broken.Store(true)
+	wait(t, "another instance", func() bool { return post() == "b" })
+}
+
+func TestEjectionEndsWithTheHeadOfAResponse(t *testing.T) {
+	for name, rules := range map[string]model.Route{"engine": {}, "net/http": {Sticky: "lb"}} {
+		in := startIngress(t, Server{})
+		b, _ := backend(t, "a", func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Content-Type", "text/event-stream")
+			w.(http.Flusher).Flush()
+			<-r.Context().Done()
+		})
+		in.rules(t, rules, b)
+		target := in.live.Load().pools["svc"].targets[0]
+		target.fault(time.Now())
+		resp, err := in.http.Do(in.request(t, "GET", "/", nil))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if target.until.Load() != 0 {
+			t.Errorf("%s: it is still ejected", name)
+		}
+		resp.Body.Close()
+	}
+}
+
+func TestPreflightLeavesTheTurnToItsRequest(t *testing.T) {
+	in := startIngress(t, Server{})
+	in.rules(t, model.Route{CORS: &model.CORS{Origins: []string{"*"}}, RateLimit: &model.RateLimit{PerSecond: 0.01}}, three(t)...)
+	header := map[string]string{"Origin": "https://other", "Access-Control-Request-Method": "POST"}
+	for _, want := range []int{200, 429} {
+		if before, got := in.ask(t, "OPTIONS", header).StatusCode, in.ask(t, "POST", header).StatusCode; before != 204 || got != want {
+			t.Errorf("%d and %d, want 204 and %d", before, got, want)
 		}
 	}
 }
@@ -467,7 +530,7 @@ func TestReadingsAreLimited(t *testing.T) {
 
 func TestRoutesOfAnAppShareItsCookie(t *testing.T) {
 	in, all, sticky := startIngress(t, Server{}), three(t), &model.Route{Sticky: "lb"}
-	routes := []Route{{Host: "app", PathPrefix: "/api", Service: "svc", Rules: sticky}, {Host: "app", PathPrefix: "/socket", Service: "svc", Rules: sticky}}
+	routes := []Route{{Host: "app", PathPrefix: "/api", Service: "svc", Rules: sticky}, {Host: "app", PathPrefix: "/socket", Service: "svc#1", Rules: sticky}}
 	for want, routes := range map[string][]Route{"/": routes, "/api": append(routes[:2:2], Route{Host: "*", Service: "other", Rules: sticky})} {
 		tab, err := NewTable(routes, []Service{{Name: "svc", Backends: all}})
 		if err != nil {

@@ -109,9 +109,7 @@ func (x *exchange) attemptH2(t *target) *failure {
 		return &failure{err: err, sent: !unsent}
 	}
 	defer resp.Body.Close()
-	if t.healthy() {
-		x.p.log.Info("backend answers again", "service", t.service, "task", t.id, "addr", t.addr)
-	}
+	x.p.answered(t)
 	x.respond(resp, nil)
 	return nil
 }

@@ -27,21 +27,21 @@ func (l *AccessLog) WriteMetrics(w io.Writer) error {
 	l.mu.Unlock()
 	for k, classes := range routes {
 		for class, n := range classes {
-			if n > 0 {
-				fmt.Fprintf(b, "%s{route=%q,release=%q,code=\"%dxx\"} %d\n", name, k.route, k.release, class, n)
-			}
+			fmt.Fprintf(b, "%s{route=%q,release=%q,code=\"%dxx\"} %d\n", name, k.route, k.release, class, n)
 		}
 	}
 	return b.Flush()
 }
 
-// WriteMetrics writes the counts in the text format of Prometheus.
+// WriteMetrics writes the counts in the text format of Prometheus. A service that has had requests has all its counters,
+// also those for requests that no release got: to Prometheus, a series that begins above zero has not increased.
 func (c Counts) WriteMetrics(w io.Writer) error {
 	b := bufio.NewWriter(w) // keeps the first error for Flush
 	family := func(name, kind, help string, each func(labels string, n Count)) {
 		fmt.Fprintf(b, "# HELP %s %s\n# TYPE %s %s\n", name, help, name, kind)
 		for _, service := range slices.Sorted(maps.Keys(c.Services)) {
-			releases := c.Services[service].Releases
+			releases := map[string]Count{"": {}}
+			maps.Copy(releases, c.Services[service].Releases)
 			for _, release := range slices.Sorted(maps.Keys(releases)) {
 				each(fmt.Sprintf("service=%q,release=%q", service, release), releases[release])
 			}
@@ -50,9 +50,7 @@ func (c Counts) WriteMetrics(w io.Writer) error {
 	const requests, failed, seconds = "appliance_ingress_requests_total", "appliance_ingress_failed_total", "appliance_ingress_response_seconds"
 	family(requests, "counter", "Requests of visitors by the class of their status; 0xx had no response.", func(labels string, n Count) {
 		for class, count := range n.Status {
-			if count > 0 {
-				fmt.Fprintf(b, "%s{%s,code=\"%dxx\"} %d\n", requests, labels, class, count)
-			}
+			fmt.Fprintf(b, "%s{%s,code=\"%dxx\"} %d\n", requests, labels, class, count)
 		}
 	})
 	family(failed, "counter", "Requests that the ingress could not serve.", func(labels string, n Count) { fmt.Fprintf(b, "%s{%s} %d\n", failed, labels, n.Failed) })

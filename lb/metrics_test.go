@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"appliance/raft/model"
 )
 
 // A client that does not read its metrics does not stop the log.
@@ -79,10 +81,30 @@ func TestMetrics(t *testing.T) {
 	if err := errors.Join(log.Run(ctx, io.Discard), log.WriteMetrics(&out)); err != nil {
 		t.Fatal(err)
 	}
-	want = append(want, `appliance_ingress_route_requests_total{route="app",release="r1",code="2xx"} 2`)
+	want = append(want, `appliance_ingress_route_requests_total{route="app",release="r1",code="2xx"} 2`,
+		// so that the first errors are an increase
+		`appliance_ingress_route_requests_total{route="app",release="r1",code="5xx"} 0`, `appliance_ingress_requests_total{service="svc",release="r1",code="5xx"} 0`,
+		`appliance_ingress_failed_total{service="svc",release=""} 0`)
 	for _, line := range want {
 		if !strings.Contains(out.String(), line+"\n") {
 			t.Errorf("no %s in\n%s", line, out.String())
+		}
+	}
+}
+
+func TestLogHasPathsAsTheyCame(t *testing.T) {
+	for name, rules := range map[string]model.Route{"engine": {}, "net/http": {Sticky: "lb"}} {
+		in := startIngress(t, Server{})
+		log := NewAccessLog("mm1")
+		in.cfg.Access = log
+		in.rules(t, rules, three(t)...)
+		in.get(t, "/a%2Fb?secret")
+		in.get(t, "/") // on the same connection, so the first has ended
+		ctx, stop := context.WithCancel(t.Context())
+		stop()
+		var out strings.Builder
+		if err := log.Run(ctx, &out); err != nil || !strings.Contains(out.String(), `"path":"/a%2Fb"`) {
+			t.Errorf("%s: %s%v", name, &out, err)
 		}
 	}
 }

@@ -83,6 +83,9 @@ func headers(in map[string]string) http.Header {
 	return out
 }
 
+// preflight reports whether a request is one of CORS that the ingress answers.
+func (o *options) preflight(r *http.Request) bool { return o.rules.CORS != nil && preflight(r) }
+
 // answers responds to a request that is not for the app, and reports whether it was one.
 func (o *options) answers(x *exchange, m *memory) bool {
 	if o.fault != "" {
@@ -93,7 +96,7 @@ func (o *options) answers(x *exchange, m *memory) bool {
 	if o.guard(x, m) {
 		return true
 	}
-	if o.rules.CORS != nil && preflight(x.r) { // without a login: browsers send none
+	if o.preflight(x.r) { // without a login: browsers send none
 		x.out.status, x.wrote = http.StatusNoContent, true
 		x.dress(x.w.Header())
 		x.w.WriteHeader(http.StatusNoContent)

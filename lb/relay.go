@@ -74,9 +74,7 @@ func (c *client) respond(a *answer, at, body, end int) {
 	c.SetDeadline(0)
 	c.phase = streaming
 	c.out.status, c.out.headAfter = a.status, max(1, w.Now().Sub(c.start))
-	if t.healthy() {
-		w.e.proxy.log.Info("backend answers again", "service", t.service, "task", t.id, "addr", t.addr)
-	}
+	w.e.proxy.answered(t)
 	c.body = a.body(string(c.method) == "HEAD")
 	c.reuse = !a.close && (!a.old || a.alive) && c.body.left != untilClose
 	c.close = c.close || w.stopping || c.body.left == untilClose

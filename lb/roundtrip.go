@@ -65,6 +65,7 @@ func (x *exchange) roundTrip(t *target, u *upstream) *failure {
 		}
 		return &failure{err: err, sent: true}
 	}
+	x.p.answered(t)
 	// resp.Body is never closed: Close would read it to its end, and it holds no
 	// resource but u.
 	if s != nil {

@@ -70,6 +70,12 @@ type Service struct {
 	Cause string `json:"cause,omitempty"`
 }
 
+// AppOf returns the app of a service. The services of its further ports are called APP#1 and so on.
+func AppOf(service string) string {
+	app, _, _ := strings.Cut(service, "#")
+	return app
+}
+
 // maxWeight limits the length of a service's round-robin schedule.
 const maxWeight = 1000
 

@@ -70,6 +70,17 @@ func (t *target) available(now time.Time) bool {
 	return true
 }
 
+// failedOnce reports whether the target has failed only once since it answered. That may have been one request, and is
+// no reason to take their sessions from other visitors.
+func (t *target) failedOnce() bool {
+	if t.until.Load() == 0 {
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.fails == 1
+}
+
 // fault records that the target could not be reached, and reports whether it
 // was healthy until then.
 func (t *target) fault(now time.Time) (first bool) {

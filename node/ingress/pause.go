@@ -4,10 +4,10 @@ import (
 	"context"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
+	"appliance/lb"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
 	"appliance/raft/state"
@@ -85,8 +85,5 @@ func (d *Drains) paused(ctx context.Context, req pausedRequest) (r pausedReply) 
 
 // servicesOf chooses the services of an app, or of a project.
 func servicesOf(id string) func(service string) bool {
-	return func(service string) bool {
-		app, _, _ := strings.Cut(service, "#")
-		return model.Within(app, id)
-	}
+	return func(service string) bool { return model.Within(lb.AppOf(service), id) }
 }

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -39,10 +38,7 @@ func ServeCounts(p *lb.Proxy) http.HandlerFunc {
 
 // countsOf removes the services of other apps; app "" means all are kept.
 func countsOf(c lb.Counts, app string) lb.Counts {
-	maps.DeleteFunc(c.Services, func(service string, _ lb.ServiceCounts) bool {
-		owner, _, _ := strings.Cut(service, "#")
-		return app != "" && owner != app
-	})
+	maps.DeleteFunc(c.Services, func(service string, _ lb.ServiceCounts) bool { return app != "" && lb.AppOf(service) != app })
 	return c
 }
 
