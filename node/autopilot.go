@@ -93,7 +93,8 @@ const separateAfter = 5 * time.Second
 // separateFromVIP transfers the leadership if this leader holds the VIP, so that the loss
 // of one machine interrupts either connections through the VIP or changes, not both.
 func (n *Node) separateFromVIP(ctx context.Context) {
-	if !n.vip.Holds(separateAfter) || n.voter.Strained() { // under load the VIP moves often, and an election takes longer
+	// Under load the VIP moves often, and an election takes longer. With a rival, the next leader may hold it, too.
+	if !n.vip.Holds(separateAfter) || n.voter.Strained() || n.vip.Rivaled() {
 		return
 	}
 	to, err := n.voter.Successor(ctx)

@@ -10,6 +10,7 @@ import (
 
 	"appliance/discovery/dns"
 	"appliance/raft/model"
+	"appliance/raft/state"
 )
 
 // portDNS is the port of DNS on every node. Port 53 is used as well if it is free.
@@ -47,8 +48,8 @@ func (n *Node) openDNS(context.Context) error {
 	return nil
 }
 
-// routeAddrs resolves the host name of a route to the VIP, or to this node's proxy if
-// there is no VIP.
+// routeAddrs resolves the host name of a route to the VIP, or to a proxy if there is no VIP:
+// this node's own, if it has one.
 func (n *Node) routeAddrs(name string) ([]netip.Addr, bool) {
 	table := n.proxy.Table()
 	if table == nil {
@@ -57,12 +58,29 @@ func (n *Node) routeAddrs(name string) ([]netip.Addr, bool) {
 	if r, ok := table.Match(name, "/"); !ok || r.Host == "*" {
 		return nil, false
 	}
-	addr := n.cfg.Advertise
-	if vip := n.members.Cluster().VIP; vip != "" {
-		addr = vip
+	own := n.cfg.Advertise
+	if !n.cfg.Ingress { // its port 80 may be that of another program
+		own = ""
+		for other := range state.Nodes.All(n.store.Snapshot()) {
+			if other.Ingress && n.members.Answers(other.ID) {
+				own = other.Addr
+				break
+			}
+		}
 	}
-	ip, err := netip.ParseAddr(addr)
-	return []netip.Addr{ip}, err == nil
+	return frontAddrs(n.members.Cluster().VIP, own), true
+}
+
+// frontAddrs always has an address of IPv4, which is all that containers have.
+func frontAddrs(vip, own string) (out []netip.Addr) {
+	for _, addr := range []string{vip, own} {
+		if ip, err := netip.ParseAddr(addr); err == nil {
+			if out = append(out, ip); ip.Is4() {
+				break
+			}
+		}
+	}
+	return out
 }
 
 // nameservers returns those of this node's containers. Without cluster IPs that is

@@ -272,11 +272,11 @@ func (n *Node) openVolumes(context.Context) (err error) {
 		n.server.Handle(wire.Copies, n.volumes.ServeCopy)
 		n.rpc.Handle("POST "+volumes.PathPosition, wire.MastersOnly(http.HandlerFunc(n.volumes.ServePosition)))
 		n.rpc.Handle("GET "+volumes.PathBlock, wire.MastersOnly(http.HandlerFunc(n.volumes.ServeBlock)))
-		n.rpc.Handle("GET "+volumes.PathStatus, http.HandlerFunc(n.volumes.ServeStatus)) // agents list volumes, too
 		n.voter.OnLeadership(n.volumes.Lead)
 	}
 	n.part("volumes", n.volumes.Run)
 	n.lastPart("mounts", n.volumes.ServeMounts)
+	n.rpc.Handle("GET "+volumes.PathStatus, http.HandlerFunc(n.volumes.ServeStatus)) // agents list volumes, too
 	n.rpc.Handle("POST "+volumes.PathFiles, wire.MastersOnly(http.HandlerFunc(n.volumes.ServeFiles)))
 	n.rpc.Handle("GET "+volumes.PathBackup, wire.MastersOnly(http.HandlerFunc(n.volumes.ServeBackup)))
 	return nil
@@ -422,7 +422,7 @@ func (n *Node) openAPI(context.Context) error {
 	admission := &api.Admission{Next: n.proposer, Store: n.store, Admit: sched.Admit, Fetch: n.fetcher.Fetch,
 		Images: images.Configs{Index: images.Index{Store: n.store}, Blobs: n.blobs}}
 	n.api = &api.Server{Store: n.store, Proposer: admission, Cluster: n.apiCluster(), Secrets: n.trust.Secrets, Registries: n.logins,
-		AccessLog: n.accessLogs.Read, Paused: n.drains.Paused, Metrics: n.writeMetrics, Authorize: n.access.API, CheckVIP: func(address string) error { return n.vip.Check(address) },
+		AccessLog: n.accessLogs.Read, Paused: n.drains.Paused, Metrics: n.writeMetrics, Authorize: n.access.API, CheckVIP: func(address string) error { return virtualip.Check(n.cfg, address) },
 		Volumes: n.volumes, Version: n.version, Upgrade: upgrader{n.levels, n.comparer}, Term: n.term, Log: n.log}
 	if n.orders != nil {
 		n.api.Certificates = n.orders

@@ -19,6 +19,7 @@ import (
 	"appliance/node/api"
 	"appliance/node/config"
 	"appliance/node/trust"
+	"appliance/node/virtualip"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
 
@@ -77,6 +78,14 @@ func (*amount) Type() string { return "float" }
 func canStart(c config.Config, noStart bool) error {
 	if err := c.Unclaimed(); err != nil || noStart {
 		return err
+	}
+	if c.VIP != "" && c.Ingress {
+		if err := c.Validate(); err != nil {
+			return err
+		}
+		if err := virtualip.Check(c, c.VIP); err != nil {
+			return err
+		}
 	}
 	return visitorsPorts(c)
 }

@@ -90,8 +90,11 @@ func New(ctx context.Context, files *compose.Loaded, to Target) (*Project, error
 	return p, p.readVersions(ctx)
 }
 
-// visitors returns the address that visitors use: the one that the masters share, or that of a master.
+// visitors returns the address that visitors use, as URLs have it: the one that the masters share, or that of a master.
 func visitors(st *api.Status) string {
+	if strings.Contains(st.VIP, ":") {
+		return "[" + st.VIP + "]"
+	}
 	if st.VIP != "" {
 		return st.VIP
 	}

@@ -3,6 +3,7 @@ package vip
 import (
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/netip"
 	"slices"
@@ -91,6 +92,18 @@ next:
 func ownAddress(link netlink.Link, ip netip.Addr) bool {
 	addrs, err := netlink.AddrList(link, netlink.FAMILY_ALL)
 	return err != nil || slices.ContainsFunc(addrs, func(a netlink.Addr) bool { return a.IP.Equal(ip.AsSlice()) })
+}
+
+// Permanent reports whether an interface has an address without a lifetime, which is never one that an Instance has added.
+func Permanent(name string, ip netip.Addr) bool {
+	link, err := netlink.LinkByName(name)
+	if err != nil {
+		return false
+	}
+	addrs, _ := netlink.AddrList(link, netlink.FAMILY_ALL) // after an error Run fails, too
+	return slices.ContainsFunc(addrs, func(a netlink.Addr) bool {
+		return a.IP.Equal(ip.AsSlice()) && a.Flags&unix.IFA_F_PERMANENT != 0 && uint32(a.ValidLft) == math.MaxUint32
+	})
 }
 
 func working(a *netlink.LinkAttrs) bool {

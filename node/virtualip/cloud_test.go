@@ -230,8 +230,20 @@ func TestCandidatesOfACloudKnowEachOther(t *testing.T) {
 
 // Without multicast every master would hold it.
 func TestCloudRefusesIPv6(t *testing.T) {
-	if err := newNode(t, model.RoleMaster, vip4, logged).Check(vip6); model.CodeOf(err) != model.CodeInvalid {
+	if err := Check(newNode(t, model.RoleMaster, vip4, logged).Node, vip6); model.CodeOf(err) != model.CodeInvalid {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestCloudAcceptsAnAddressThatTheMachineHas(t *testing.T) {
+	n := newNode(t, model.RoleMaster, vip4, logged)
+	if out, err := exec.Command("ip", "addr", "add", vip4+"/32", "dev", "eth0").CombinedOutput(); err != nil {
+		t.Fatal(string(out), err)
+	}
+	t.Cleanup(func() { _ = exec.Command("ip", "addr", "del", vip4+"/32", "dev", "eth0").Run() }) // the next test fails if not
+	n.Node.Advertise = "::ffff:" + ownAddr                                                       // as somebody may type it
+	if err := Check(n.Node, vip4); err != nil {
+		t.Error(err)
 	}
 }
 

@@ -80,6 +80,7 @@ type Candidate struct {
 	own     atomic.Pointer[router] // of a master; nil while it can hold no VIP. Written by New and Elect
 	held    string                 // see Continue
 	standby atomic.Pointer[router] // set while this node is a candidate because there is no majority
+	rivaled atomic.Bool            // see Rivaled
 }
 
 // router is a virtual router in the sense of VRRP.
@@ -97,7 +98,7 @@ func New(c Config) (*Candidate, error) {
 	}
 	r, err := out.router(c.Node.VIP, masters)
 	if err != nil {
-		return nil, err
+		return out, nil // Elect reports it; only a node that runs can be given another address
 	}
 	out.own.Store(r)
 	out.reportHook(c.Node.VIP)
@@ -122,12 +123,12 @@ func (c *Candidate) Continue(address string) { c.held = address }
 // leads reports whether this node is a candidate while there is a majority of masters.
 func (c *Candidate) leads() bool { return c.Node.Ingress && c.Node.Role == model.RoleMaster }
 
-// Check returns an error if this node could not hold an address.
-func (c *Candidate) Check(address string) error {
+// Check returns an error if a master on this machine could not hold an address.
+func Check(node config.Config, address string) error {
 	if err := checkHook(address); err != nil {
 		return err
 	}
-	_, err := c.router(address, masters)
+	_, err := (&Candidate{Config: Config{Node: node}}).router(address, masters)
 	return err
 }
 
@@ -145,6 +146,11 @@ func (c *Candidate) router(address string, p priorities) (*router, error) {
 	if !ok {
 		return nil, model.Errorf(model.CodeInvalid, "the virtual address %s is in no network of %s, which has %v", addr, link, networks).
 			Try("choose a free address of one of them with --vip")
+	}
+	// Some providers tell their customers to give a floating address to all machines for good.
+	if model.SameAddr(address, c.Node.Advertise) || !hasHook() && vip.Permanent(link, addr) {
+		return nil, model.Errorf(model.CodeConflict, "%s cannot be the virtual address", addr).Because("%s has it as its own on %s, and would lose it", c.Node.Name, link).
+			Try("choose a free address with --vip, or take this one out of that machine's network settings")
 	}
 	own := net.ParseIP(c.Node.Advertise)
 	r := &router{addr: addr, Instance: &vip.Instance{
@@ -240,7 +246,7 @@ func linkOf(advertise, name string) (string, []netip.Prefix, error) {
 			if !slices.Contains(networks, p.Masked()) {
 				networks = append(networks, p.Masked())
 			}
-			found = found || p.Addr().String() == advertise
+			found = found || model.SameAddr(p.Addr().String(), advertise)
 		}
 		if found && len(networks) > 0 {
 			return i.Name, networks, nil
@@ -319,10 +325,12 @@ func (c *Candidate) follow(address string) error {
 	c.reportHook(address)
 	if address != "" {
 		r, err := c.router(address, masters)
-		if err != nil {
+		if c.reportUnfit(err); err != nil {
 			return err
 		}
 		c.own.Store(r)
+	} else {
+		c.reportUnfit(nil)
 	}
 	stored, err := config.Load(c.Node.Data, c.Node.Run)
 	if err != nil || stored.VIP == address {
@@ -330,6 +338,15 @@ func (c *Candidate) follow(address string) error {
 	}
 	stored.VIP = address
 	return stored.Save()
+}
+
+// reportUnfit tells the doctor why this node cannot hold the VIP, or with nil that it can.
+func (c *Candidate) reportUnfit(err error) {
+	why := ""
+	if err != nil {
+		why = err.Error()
+	}
+	c.Report("election for the virtual address", why, "choose a free address of the masters' network with appliance set --vip; in a cloud, install "+hookFile)
 }
 
 // Holds reports whether this node has held the VIP for at least a while.
@@ -369,7 +386,7 @@ func (c *Candidate) Holder() string {
 	if r == nil {
 		r = c.standby.Load()
 	}
-	if r == nil {
+	if r == nil || !model.SameAddr(r.addr.String(), c.address(c.Store.Snapshot())) { // an earlier VIP is held for a moment longer
 		if holder := c.Members.Cluster().VIPHolder; c.Members.Answers(holder) {
 			return holder
 		}
@@ -399,36 +416,15 @@ func (c *Candidate) Run(ctx context.Context) error {
 	return nil
 }
 
-// record writes to the state that this node holds the VIP, if the state names another. It
-// retries as long as this node holds it.
-func (c *Candidate) record(ctx context.Context) {
-	for ; ctx.Err() == nil; sleep.For(ctx, sleep.Next(settledAfter)) {
-		c.reportOutdated()
-		if !c.Holds(settledAfter) || c.Members.Cluster().VIPHolder == c.Node.ID {
-			continue
-		}
-		try, cancel := context.WithTimeout(ctx, 5*time.Second)
-		_, err := command.Do(try, c.Proposer, &command.SetVIPHolder{Node: c.Node.ID, At: time.Now().UTC()})
-		cancel()
-		if err != nil {
-			c.Log.Debug("the holder of the VIP cannot be recorded yet", "err", err)
-		}
-	}
-}
-
 // outdatedFor is how long a neighbour that speaks VRRP version 2 is reported after its last
 // advert. Its interval is a second or more.
 const outdatedFor = 10 * time.Second
 
 // reportOutdated tells the doctor about another program that holds the VIP.
 func (c *Candidate) reportOutdated() {
-	r := c.own.Load()
-	if r == nil {
-		return
-	}
 	why := ""
-	if st := r.Status(); time.Since(st.OutdatedAt) < outdatedFor {
-		why = fmt.Sprintf("%s announces %s, too, with the old version 2 of VRRP: visitors reach the one or the other", st.Outdated, r.addr)
+	if r := c.own.Load(); r != nil && time.Since(r.Status().OutdatedAt) < outdatedFor {
+		why = fmt.Sprintf("%s announces %s, too, with the old version 2 of VRRP: visitors reach the one or the other", r.Status().Outdated, r.addr)
 	}
 	c.Report("virtual address", why, "stop keepalived (or what it is) on that machine, or set vrrp_version 3 and virtual_router_id 77 there")
 }

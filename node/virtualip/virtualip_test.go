@@ -3,11 +3,13 @@ package virtualip
 import (
 	"net"
 	"net/netip"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"appliance/lb"
+	"appliance/lb/vip"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
@@ -102,4 +104,57 @@ func TestDatagramsToIPv6Address(t *testing.T) {
 		_, err := visitor.Read(make([]byte, 1))
 		return err == nil
 	})
+}
+
+// says reports whether the doctor is told that about a part; with "", that it works.
+func (n *node) says(part, text string) func() bool {
+	return func() bool {
+		why, ok := n.broken.Load(part)
+		return ok && strings.Contains(why.(string), text) && (text != "" || why == "")
+	}
+}
+
+// A master that did not start could not be given a better address.
+func TestAddressThatDoesNotFitStopsNoMaster(t *testing.T) {
+	for address, why := range map[string]string{"203.0.113.7": "is in no network", ownAddr: "as its own", "fd77::1": "as its own"} {
+		t.Run(address, func(t *testing.T) {
+			n := newNode(t, model.RoleMaster, address, "").start()
+			n.until("the doctor is told", n.says("election for the virtual address", why))
+			if err := Check(n.Node, address); err == nil || why == "as its own" && !vip.Permanent("eth0", netip.MustParseAddr(address)) {
+				t.Error("it is accepted, or was taken from the machine:", err)
+			}
+			n.cluster.Must(&command.SetVIP{VIP: vip4, At: commandtest.Start})
+			n.until("it holds the next", func() bool { return n.Holds(0) && n.says("election for the virtual address", "")() })
+			if err := Check(n.Node, vip4); err != nil {
+				t.Error("the address that it holds:", err)
+			}
+			n.cluster.Must(&command.SetVIP{VIP: vip6, At: commandtest.Start})
+			if holder := n.Holder(); holder != "" {
+				t.Errorf("%s holds an address that has just been set", holder)
+			}
+			n.until("it holds that", func() bool { return n.Held() == vip6 })
+			if err := Check(n.Node, vip6); err != nil {
+				t.Error("the address that it holds:", err)
+			}
+		})
+	}
+}
+
+// As behind a firewall that drops adverts.
+func TestHolderThatIsNotHeardIsReported(t *testing.T) {
+	n := newNode(t, model.RoleMaster, vip4, "").start()
+	recorded := func() bool { return n.Members.Cluster().VIPHolder == "own" }
+	for range rivalAfter {
+		if n.Rivaled() {
+			t.Fatal("too early")
+		}
+		n.until("it is recorded", recorded)
+		n.cluster.Must(&command.SetVIPHolder{Node: "other", At: commandtest.Start})
+	}
+	n.until("the doctor is told", n.says("VRRP", "none of its adverts"))
+	if time.Sleep(2 * settledAfter); recorded() || !n.Rivaled() {
+		t.Error("both go on writing to the log")
+	}
+	n.cluster.Must(&command.SetVIP{At: commandtest.Start})
+	n.until("that ends", n.says("VRRP", ""))
 }
