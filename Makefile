@@ -12,7 +12,7 @@ LONG     ?= 1h
 ROOT     := $(if $(filter-out 0,$(shell id -u)),sudo)
 
 BUILD_DEPS := gcc libc6-dev libseccomp-dev pkg-config
-TEST_DEPS  := git curl docker.io ruby nftables iproute2 keepalived nginx haproxy postgresql redis-server nodejs python3 restic systemd openssh-client openssh-server
+TEST_DEPS  := git curl docker.io ruby nftables iproute2 keepalived nginx haproxy postgresql redis-server nodejs python3 restic e2fsprogs systemd openssh-client openssh-server
 BENCH_DEPS := $(if $(shell command -v npm),,npm) php-cli
 TEST_TOOLS := github.com/versity/versitygw/cmd/versitygw@v1.8.0
 TOOLS      := $(CURDIR)/bin/tools
@@ -147,6 +147,7 @@ vm-binaries: build
 	$(call install,$(VM_DEPS))
 	@mkdir -p bin/vm
 	CGO_ENABLED=0 go test -c -trimpath -o bin/vm/mount.test ./nfs/mount
+	CGO_ENABLED=0 go test -c -trimpath -o bin/vm/loopfs.test ./node/volumes/loopfs
 	$(STATIC) -o bin/vm/hammer ./vagrant/vm/hammer
 	$(STATIC) -o bin/vm-test ./vagrant/vm
 

@@ -69,9 +69,14 @@ func existingVolumes(s *state.Snapshot, spec *model.AppSpec) iter.Seq2[model.Vol
 	}
 }
 
-// admitLocal refuses a writer that expects copies and backups of a volume that has none, or the reverse.
+// admitLocal refuses a writer that expects copies and backups of a volume that has none, or the reverse, and a
+// size that would have no effect.
 func admitLocal(s *state.Snapshot, spec *model.AppSpec) error {
 	for m, v := range existingVolumes(s, spec) {
+		if m.Size > 0 && v.Local && v.MaxBytes == 0 {
+			return model.Errorf(model.CodeConflict, "volume %s exists already, without a size", v.Name).Because("it is a plain directory, which cannot have a limit").
+				Try("leave size out, use another name, or delete the volume with its data first: appliance volumes rm %s", v.Name)
+		}
 		if m.Local == v.Local || v.Local && m.ReadOnly {
 			continue
 		}

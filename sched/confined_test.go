@@ -39,7 +39,7 @@ func TestVolumesThatExistAlready(t *testing.T) {
 	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Level: command.Speaks},
 		Environments: []model.Environment{{Name: "ci", Confined: true}, {Name: "test"}}},
 		&command.RegisterNode{Node: model.Node{ID: "n", Name: "n", Role: model.RoleAgent, Level: command.Speaks}})
-	for _, v := range []model.Volume{{Name: "db-1", Env: "test"}, {Name: "all"}, {Name: "own", Env: "ci"}, {Name: "disk-1", Local: true}} {
+	for _, v := range []model.Volume{{Name: "db-1", Env: "test"}, {Name: "all"}, {Name: "own", Env: "ci"}, {Name: "disk-1", Local: true}, {Name: "sized", Local: true, MaxBytes: 1 << 30}} {
 		v.Primary = "n"
 		c.Must(&command.PutVolume{Volume: v})
 	}
@@ -57,6 +57,10 @@ func TestVolumesThatExistAlready(t *testing.T) {
 		{"test", model.VolumeMount{Name: "own"}, model.CodeDenied},
 		{"test", model.VolumeMount{Name: "disk-{instance}"}, model.CodeConflict},
 		{"test", model.VolumeMount{Name: "disk-{instance}", Local: true}, ""},
+		{"test", model.VolumeMount{Name: "disk-{instance}", Local: true, Size: 100}, model.CodeConflict},
+		{"test", model.VolumeMount{Name: "sized", Local: true, Size: 100}, ""},
+		{"test", model.VolumeMount{Name: "new", Local: true, Size: 10}, model.CodeInvalid},
+		{"test", model.VolumeMount{Name: "new", Size: 100}, model.CodeInvalid},
 		{"test", model.VolumeMount{Name: "disk-1", ReadOnly: true}, ""},
 		{"test", model.VolumeMount{Name: "db-{instance}", Local: true}, model.CodeConflict},
 	} {

@@ -38,8 +38,8 @@ backups without it. The format is that of restic, which can read them, too.`}
 	return cmd
 }
 
-// backupFlags adds the flags for secrets, and returns what reads a request.
-func (a *app) backupFlags(cmd *cobra.Command) func(args []string) (api.BackupRequest, error) {
+// backupFlags adds the flags for secrets, and returns what reads a request. creates says that the command may make a repository.
+func (a *app) backupFlags(cmd *cobra.Command, creates bool) func(args []string) (api.BackupRequest, error) {
 	file := cmd.Flags().String("password-file", "", "read the password from the first line of a file")
 	env := cmd.Flags().String("env-file", "", "read the credentials of S3 from lines such as AWS_ACCESS_KEY_ID=...")
 	return func(args []string) (req api.BackupRequest, err error) {
@@ -52,9 +52,27 @@ func (a *app) backupFlags(cmd *cobra.Command) func(args []string) (api.BackupReq
 			}
 		}
 		req.Password, err = a.backupPassword(*file)
+		if typed := *file == "" && os.Getenv(passwordEnv) == ""; err == nil && typed && creates {
+			err = a.confirmPassword(cmd, req)
+		}
 		return req, err
 	}
 }
+
+// confirmPassword asks for the password of a new repository again. With a typing error all backups would succeed, and
+// nobody could read them.
+func (a *app) confirmPassword(cmd *cobra.Command, req api.BackupRequest) error {
+	if err := a.work(cmd, "/backups/list", req, new([]backup.Backup)); model.CodeOf(err) != model.CodeNotFound {
+		return nil // other errors come again
+	}
+	again, err := a.askHidden("there are none yet; the same password again: ")
+	if err == nil && string(again) != req.Password {
+		err = model.Errorf(model.CodeInvalid, "the two passwords differ").Try("repeat the command; nothing was changed")
+	}
+	return err
+}
+
+const passwordEnv = "APPLIANCE_BACKUP_PASSWORD"
 
 // repository returns the argument of that name, a directory as an absolute path.
 func repository(arg string) (string, error) {
@@ -68,7 +86,7 @@ func repository(arg string) (string, error) {
 	return filepath.Abs(arg)
 }
 
-// backupPassword reads it from a file, the variable APPLIANCE_BACKUP_PASSWORD, or a prompt.
+// backupPassword reads it from a file, the variable passwordEnv, or a prompt.
 func (a *app) backupPassword(file string) (string, error) {
 	if file != "" {
 		raw, err := os.ReadFile(file)
@@ -78,7 +96,7 @@ func (a *app) backupPassword(file string) (string, error) {
 		line, _, _ := strings.Cut(string(raw), "\n")
 		return strings.TrimSuffix(line, "\r"), nil
 	}
-	if set := os.Getenv("APPLIANCE_BACKUP_PASSWORD"); set != "" {
+	if set := os.Getenv(passwordEnv); set != "" {
 		return set, nil
 	}
 	if !ui.IsTerminal(os.Stdin) {
@@ -95,7 +113,7 @@ at least 8 characters. A backup that was interrupted is continued by the next on
 exit code is 1 if a part could not be read or is damaged, or a command of an app has
 failed; the backup has the others.`,
 		Example: "  appliance backup create /mnt/backup --keep 30"}
-	request := a.backupFlags(cmd)
+	request := a.backupFlags(cmd, true)
 	keep := cmd.Flags().Int("keep", 0, "delete the oldest backups of this cluster until so many are left; 0 keeps all")
 	existing := cmd.Flags().Bool("existing", false, "fail if there is no repository, as when its disk is not mounted")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -130,7 +148,7 @@ func incomplete(b backup.Backup) error {
 
 func (a *app) backupListCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "list REPOSITORY", Short: "List the backups in a repository", Args: cobra.ExactArgs(1)}
-	request := a.backupFlags(cmd)
+	request := a.backupFlags(cmd, false)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		req, err := request(args)
 		if err != nil {
@@ -164,7 +182,7 @@ volumes cp, or put all of it back with appliance volumes restore.
 You must name a backup if the newest is not complete, or if the repository has those of
 several clusters. It is enough if the repository can be read.`,
 		Example: "  appliance init\n  appliance backup restore /mnt/backup\n  appliance backup restore /mnt/backup --volume uploads"}
-	request := a.backupFlags(cmd)
+	request := a.backupFlags(cmd, false)
 	volume := cmd.Flags().String("volume", "", "restore only this volume, as a snapshot beside it")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		req, err := request(args)

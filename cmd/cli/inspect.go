@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/url"
@@ -299,8 +300,8 @@ func (a *app) volumesCmd() *cobra.Command {
 			if v.UsedBytes != nil {
 				used = fmt.Sprintf("%d MiB", (*v.UsedBytes+1<<20-1)>>20)
 			}
-			if v.MaxBytes > 0 {
-				limit = fmt.Sprintf("%d MiB", v.MaxBytes>>20)
+			if size := cmp.Or(v.SizeBytes, v.MaxBytes); size > 0 {
+				limit = fmt.Sprintf("%d MiB", size>>20)
 			}
 			copies := ui.Or(strings.Join(v.InSyncNames, ","))
 			if v.Local {

@@ -67,7 +67,7 @@ so; their output is in journalctl -u appliance-backup.`,
 		Example: "  appliance backup schedule /mnt/backup\n  appliance backup schedule /mnt/backup --at hourly --keep 48\n  appliance backup schedule --off"}
 	cmd.Flags().StringVar(&at, "at", "03:00", "when: a time of day, hourly, weekly, or another one that systemd.time(7) knows")
 	cmd.Flags().IntVar(&keep, "keep", 30, "how many backups to keep; 0 keeps all")
-	request := a.backupFlags(cmd)
+	request := a.backupFlags(cmd, true)
 	cmd.Flags().BoolVar(&off, "off", false, "make no more backups; those that exist stay")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if off != (len(args) == 0) {

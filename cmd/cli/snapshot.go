@@ -229,6 +229,9 @@ the image index; the new cluster keeps its own identity, CA and nodes. Afterward
 					return
 				}
 				p.Line("restored the state of %s (index %d, now %d)", out.Header.Time.Local().Format(time.DateTime), out.Header.Index, out.Index)
+				if len(out.Volumes) > 0 {
+					p.Line("these volumes were deleted since then, so their apps get empty ones: %s", strings.Join(out.Volumes, ", "))
+				}
 			})
 		}}
 	cmd.Flags().StringVar(&risk, "accept-risk", "", `"replace-state" accepts the loss of all changes since the snapshot; "other-cluster" restores the snapshot of a lost cluster into a new one`)

@@ -152,7 +152,7 @@ that name gets a new, empty one.`,
 			return a.show(out, func(p *ui.Printer) {
 				p.Line("deleted %s and freed %.1f MiB", out.Removed, float64(out.Freed)/(1<<20))
 				if len(out.Waiting) > 0 {
-					p.Line("copies will be deleted when these masters return: %s", strings.Join(out.Waiting, ", "))
+					p.Line("these machines are still deleting their data, or will when they return: %s", strings.Join(out.Waiting, ", "))
 				}
 			})
 		},

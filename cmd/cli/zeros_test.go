@@ -34,6 +34,7 @@ func TestZerosSurvive(t *testing.T) {
 			app := map[string]any{
 				"ports": []any{map[string]any{"containerPort": 80}}, "routes": []any{map[string]any{"host": "web", "cors": map[string]any{"origins": []any{"*"}}, "rateLimit": map[string]any{"perSecond": 1}}},
 				"checks": []any{map[string]any{"type": "tcp"}}, "container": map[string]any{"tmpfs": []any{map[string]any{"path": "/tmp"}}},
+				"volumes": []any{map[string]any{"name": "data", "path": "/data"}},
 			}
 			setZero(app, path)
 			f := fileOf(t, map[string]any{"name": "web", "app": app})

@@ -17,7 +17,7 @@ import (
 // Backups makes and restores backups. Only masters can.
 type Backups interface {
 	Create(ctx context.Context, at backup.Place, keep int, report func(string)) (backup.Backup, error)
-	List(ctx context.Context, at backup.Place) ([]backup.Backup, error)
+	List(ctx context.Context, at backup.Place, report func(string)) ([]backup.Backup, error)
 	Restore(ctx context.Context, at backup.Place, id string, report func(string)) (backup.Restored, error)
 	RestoreVolume(ctx context.Context, at backup.Place, id, volume string, report func(string)) (backup.Restored, error)
 }
@@ -66,8 +66,8 @@ func (s *Server) backupRoutes() {
 		}
 		return s.Backups.Create(ctx, req.Place, req.Keep, report)
 	})
-	steps(s, "/backups/list", func(ctx context.Context, req *BackupRequest, _ func(string)) (any, error) {
-		return s.Backups.List(ctx, req.Place)
+	steps(s, "/backups/list", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
+		return s.Backups.List(ctx, req.Place, report)
 	})
 	steps(s, "/backups/restore", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
 		if req.Volume != "" {

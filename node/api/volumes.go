@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"net/http"
+	"slices"
 	"time"
 
 	"appliance/node/shell"
@@ -78,15 +79,38 @@ func (s *Server) volumeRoutes() {
 		if err := s.Cluster.Sync(r.Context()); err != nil {
 			return err
 		}
-		inSteps(w, r, func(ctx context.Context, _ func(string)) (_ any, err error) {
+		inSteps(w, r, func(ctx context.Context, report func(string)) (_ any, err error) {
+			began := time.Now()
 			if in.To == "" {
 				in.To, err = s.Volumes.Snapshot(ctx, in.From)
-				return in, err
+			} else {
+				err = s.Volumes.Clone(ctx, in.From, in.To, in.Replace)
 			}
-			return in, s.Volumes.Clone(ctx, in.From, in.To, in.Replace)
+			if err == nil && !s.awaitSecondCopy(ctx, in.To, writeTimeout+3*time.Since(began)) {
+				report("only one master has " + in.To + " so far; appliance volumes shows when others have it, too")
+			}
+			return in, err
 		})
 		return nil
 	})
+}
+
+// awaitSecondCopy waits until a new volume outlives the loss of its master, since its original may be deleted next. It
+// returns false if that takes longer than limit. With one master there is nothing to wait for.
+func (s *Server) awaitSecondCopy(ctx context.Context, name string, limit time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for {
+		snap := s.Store.Snapshot()
+		vol := state.Volumes.Get(snap, name)
+		if vol == nil || len(vol.InSync) > 1 {
+			return true
+		}
+		others := slices.DeleteFunc(slices.Collect(state.Masters(snap)), func(n *model.Node) bool { return n.ID == vol.Primary })
+		if !slices.ContainsFunc(others, func(n *model.Node) bool { return s.Cluster.Alive(n.ID) }) || snap.Wait(ctx, state.Volumes.Name) != nil {
+			return len(others) == 0
+		}
+	}
 }
 
 // volumeFiles lists or copies files of a volume. It needs an operator, as everything that reads volumes as a whole.

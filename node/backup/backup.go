@@ -244,6 +244,9 @@ func (p Place) storedBut(b Backup, what string, why error) error {
 	if known := new(model.Error); errors.As(p.explain(why), &known) {
 		out.Code, out.Fix = known.Code, known.Fix
 	}
+	if errors.Is(why, restic.ErrDamaged) { // nobody wants to restore now
+		out.Fix = "repair that in " + p.Repository + ", or use another directory from now on"
+	}
 	return out
 }
 
@@ -320,6 +323,7 @@ type writer struct {
 	report func(string)
 	files  map[string]restic.File
 	tags   []string
+	hooks  sync.Mutex // for report and tags, while commands of several apps run
 }
 
 func (s *Service) write(ctx context.Context, repo *restic.Repository, report func(string)) (restic.Snapshot, error) {
@@ -352,7 +356,11 @@ func (s *Service) write(ctx context.Context, repo *restic.Repository, report fun
 // newest returns the files of this cluster's newest backup, none if there is no backup or that is damaged.
 func (s *Service) newest(ctx context.Context, repo *restic.Repository) (map[string]restic.File, error) {
 	all, err := s.own(ctx, repo)
-	if err = s.ignoreDamage(err); err != nil || len(all) == 0 {
+	if errors.Is(err, restic.ErrDamaged) { // the others can be used
+		s.Log.Warn("a backup cannot be read", "err", err)
+		err = nil
+	}
+	if err != nil || len(all) == 0 {
 		return nil, err
 	}
 	files, err := repo.Files(ctx, all[len(all)-1])
@@ -361,15 +369,6 @@ func (s *Service) newest(ctx context.Context, repo *restic.Repository) (map[stri
 		return nil, nil
 	}
 	return files, err
-}
-
-// ignoreDamage returns an error of backups, unless it only says that some are damaged. The others can be used.
-func (s *Service) ignoreDamage(err error) error {
-	if errors.Is(err, restic.ErrDamaged) {
-		s.Log.Warn("a backup cannot be read", "err", err)
-		return nil
-	}
-	return err
 }
 
 // errSource wraps the error of whoever writes a file, and not of the repository.
@@ -393,9 +392,8 @@ func (w *writer) put(ctx context.Context, name string, write func(io.Writer) err
 	return err
 }
 
-// try is put for what a backup can do without, if it cannot be read.
-func (w *writer) try(ctx context.Context, name, what string, write func(io.Writer) error) error {
-	err := w.put(ctx, name, write)
+// tolerate gets the error of put for what a backup can do without, and returns nil if that only could not be read.
+func (w *writer) tolerate(ctx context.Context, what string, err error) error {
 	var source errSource
 	if ctx.Err() == nil && errors.As(err, &source) {
 		w.lack(what, err)
@@ -438,7 +436,7 @@ func (w *writer) images(ctx context.Context, snap *state.Snapshot, earlier map[s
 			w.files[name] = f
 			continue
 		}
-		err := w.try(ctx, name, name, func(to io.Writer) error {
+		err := w.put(ctx, name, func(to io.Writer) error {
 			content, err := w.Images.Open(ctx, d)
 			if err != nil {
 				return err
@@ -447,7 +445,7 @@ func (w *writer) images(ctx context.Context, snap *state.Snapshot, earlier map[s
 			_, err = io.Copy(to, content)
 			return err
 		})
-		if err != nil {
+		if err := w.tolerate(ctx, name, err); err != nil {
 			return err
 		}
 	}
@@ -471,18 +469,49 @@ func (w *writer) volume(ctx context.Context, v *model.Volume) error {
 		w.report("leaving out volume " + v.Name + ", which is only on the disk of a node: back it up with a program of its app")
 		return nil
 	}
-	w.report("copying volume " + v.Name)
-	return w.try(ctx, volumeDir+v.Name+volumeExt, volumeDir+v.Name, func(to io.Writer) error {
+	name, primary := v.Name, ""
+	write := func(to io.Writer) error {
+		if now := state.Volumes.Get(w.Store.Snapshot(), name); now != nil {
+			primary = now.Primary
+		}
 		in, out := io.Pipe()
 		damaged := make(chan bool, 1)
 		go func() { damaged <- hasDamage(in) }()
-		err := w.Volumes.Backup(ctx, v.Name, io.MultiWriter(to, out))
+		err := w.Volumes.Backup(ctx, name, io.MultiWriter(to, out))
 		out.Close()
-		if tag := damagedTag + volumeDir + v.Name; <-damaged && err == nil && !slices.Contains(w.tags, tag) {
+		if tag := damagedTag + volumeDir + name; <-damaged && err == nil {
 			w.tags = append(w.tags, tag)
 		}
 		return err
-	})
+	}
+	for tries := 1; ; tries++ {
+		w.report("copying volume " + name)
+		err := w.put(ctx, volumeDir+name+volumeExt, write)
+		if tries == volumeTries || !errors.As(err, new(errSource)) || !w.awaitMove(ctx, name, primary) {
+			return w.tolerate(ctx, volumeDir+name, err)
+		}
+	}
+}
+
+const (
+	volumeTries = 3                // one for each master with a copy
+	moveTime    = 10 * time.Second // the longest that a volume is without a master that serves it
+)
+
+// awaitMove reports whether another master than from serves a volume, or soon does.
+func (w *writer) awaitMove(ctx context.Context, volume, from string) bool {
+	ctx, cancel := context.WithTimeout(ctx, moveTime)
+	defer cancel()
+	for {
+		snap := w.Store.Snapshot()
+		v := state.Volumes.Get(snap, volume)
+		if v != nil && v.Primary != from {
+			return true
+		}
+		if v == nil || len(v.InSync) < 2 || snap.Wait(ctx, state.Volumes.Name) != nil {
+			return false
+		}
+	}
 }
 
 // hasDamage reads the archive of a volume to its end, and reports whether it lists damaged blocks.
@@ -495,8 +524,8 @@ func hasDamage(r io.Reader) bool {
 	}
 }
 
-// List returns the backups of all clusters in a repository, the oldest first.
-func (s *Service) List(ctx context.Context, p Place) ([]Backup, error) {
+// List returns the backups of all clusters in a repository, the oldest first. It reports those that cannot be read.
+func (s *Service) List(ctx context.Context, p Place, report func(string)) ([]Backup, error) {
 	repo, err := p.open(ctx)
 	if err != nil {
 		return nil, err
@@ -507,5 +536,9 @@ func (s *Service) List(ctx context.Context, p Place) ([]Backup, error) {
 	for _, s := range all {
 		out = append(out, describe(s))
 	}
-	return out, p.explain(s.ignoreDamage(err))
+	if errors.Is(err, restic.ErrDamaged) {
+		report("a backup is missing in this list: " + err.Error())
+		return out, nil
+	}
+	return out, p.explain(err)
 }

@@ -399,7 +399,7 @@ func TestFullTargetDisk(t *testing.T) {
 	if _, err := m.Create(t.Context(), at, 0, quiet); model.CodeOf(err) != model.CodeExhausted {
 		t.Errorf("a full disk: %v", err)
 	}
-	list, err := m.List(t.Context(), at)
+	list, err := m.List(t.Context(), at, quiet)
 	if err != nil || len(list) != 1 {
 		t.Errorf("%+v %v", list, err)
 	}
@@ -464,6 +464,10 @@ func TestDamagedListsStopNoOtherBackup(t *testing.T) {
 			}
 			if got := m.listed(t, at); len(got) < 2 || !slices.Equal(got[len(got)-2:], made) {
 				t.Errorf("there are %v, want %v", got, made)
+			}
+			said := ""
+			if _, err := m.List(t.Context(), at, func(s string) { said = s }); err != nil || strings.Contains(said, advice) != (dir == "snapshots") {
+				t.Errorf("the list says %q, %v", said, err)
 			}
 			if _, err := next.Restore(t.Context(), at, made[0], quiet); err != nil || next.content(t, "shop") != "text" {
 				t.Error("it is not restored:", err)
@@ -595,7 +599,7 @@ func TestBackupIsNamedIfOldOnesCannotBeDeleted(t *testing.T) {
 // listed returns the ids of the backups in a repository.
 func (m *master) listed(t *testing.T, at Place) (ids []string) {
 	t.Helper()
-	all, err := m.List(t.Context(), at)
+	all, err := m.List(t.Context(), at, quiet)
 	if err != nil {
 		t.Fatal(err)
 	}

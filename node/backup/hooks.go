@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync"
 	"time"
 
 	"appliance/node/backup/restic"
@@ -14,21 +16,38 @@ import (
 	"appliance/raft/state"
 )
 
-// volumes copies all volumes: first those of apps with hooks, each time between their commands, then the others. A
-// volume of several such apps is copied for each of them, so that the last copy has what all of them have prepared.
+// hooked is an app with hooks.
+type hooked struct {
+	app     string
+	hooks   *model.BackupHooks
+	in      *model.Task // where they run; nil if no instance does
+	volumes []string
+}
+
+// volumes copies all volumes: first those of apps with hooks, each time between their commands, then the others.
 func (w *writer) volumes(ctx context.Context, snap *state.Snapshot) error {
-	copied := map[string]bool{}
+	var left []hooked
 	for a := range state.Apps.All(snap) {
-		release := state.Releases.Get(snap, model.ReleaseKey(a.ID, a.Release))
-		if release == nil || release.Spec.Backup == nil || a.Instances == 0 {
-			continue
-		}
-		if err := w.around(ctx, a.ID, release.Spec.Backup, copied); err != nil {
-			return err
+		if release := state.Releases.Get(snap, model.ReleaseKey(a.ID, a.Release)); release != nil && release.Spec.Backup != nil && a.Instances > 0 {
+			left = append(left, hooked{app: a.ID, hooks: release.Spec.Backup})
 		}
 	}
+	var copied []string
+	for len(left) > 0 {
+		now := w.Store.Snapshot() // images and other volumes may have taken hours, and instances have moved
+		for i := range left {
+			left[i].locate(now)
+		}
+		var group []hooked
+		var names []string
+		group, names, left = together(left)
+		if err := w.around(ctx, now, group, names); err != nil {
+			return err
+		}
+		copied = append(copied, names...)
+	}
 	for v := range state.Volumes.All(snap) {
-		if copied[v.Name] {
+		if slices.Contains(copied, v.Name) {
 			continue
 		}
 		if err := w.volume(ctx, v); err != nil {
@@ -38,38 +57,61 @@ func (w *writer) volumes(ctx context.Context, snap *state.Snapshot) error {
 	return nil
 }
 
-// around copies the volumes of an app between the commands of its hooks.
-func (w *writer) around(ctx context.Context, app string, hooks *model.BackupHooks, copied map[string]bool) error {
-	snap := w.Store.Snapshot() // images may have taken hours, and instances have moved
-	var in *model.Task
-	volumes := map[string]bool{}
-	for t := range state.Tasks.By(snap, "app", app) {
+// locate sets the instance and the volumes.
+func (h *hooked) locate(snap *state.Snapshot) {
+	h.in, h.volumes = nil, nil
+	for t := range state.Tasks.By(snap, "app", h.app) {
 		if t.Status.State != model.TaskRunning || t.Unreachable() {
 			continue
 		}
-		if in == nil || t.Ready(false) && !in.Ready(false) {
-			in = t
+		if h.in == nil || t.Ready(false) && !h.in.Ready(false) {
+			h.in = t
 		}
 		for _, claim := range command.Claims(snap, t) {
-			volumes[claim.Volume] = true
+			h.volumes = append(h.volumes, claim.Volume)
 		}
 	}
-	if in == nil {
-		w.lack("before:"+app, errors.New("it has no running instance"))
-		return nil
+}
+
+// together returns the first app with all that volumes connect to it, their volumes, and the other apps. A volume's one
+// copy must have what each of its apps has prepared.
+func together(all []hooked) (group []hooked, volumes []string, others []hooked) {
+	others = slices.Clone(all)
+	shares := func(h hooked) bool {
+		return slices.ContainsFunc(h.volumes, func(v string) bool { return slices.Contains(volumes, v) })
 	}
-	// Also if the backup ends here: an app that was frozen must go on.
-	defer w.hook(context.WithoutCancel(ctx), "after", app, in, hooks.After, hooks.Limit())
-	w.hook(ctx, "before", app, in, hooks.Before, hooks.Limit())
-	for name := range volumes {
-		v := state.Volumes.Get(snap, name)
-		if v == nil {
+	for i := 0; i >= 0; i = slices.IndexFunc(others, shares) {
+		group, volumes = append(group, others[i]), append(volumes, others[i].volumes...)
+		others = slices.Delete(others, i, i+1)
+	}
+	slices.Sort(volumes)
+	return group, slices.Compact(volumes), others
+}
+
+// around copies volumes between the commands of some apps.
+func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked, volumes []string) error {
+	var prepared []hooked
+	defer func() { // also if the backup ends here: an app that was frozen must go on, and not wait for one that is silent
+		var all sync.WaitGroup
+		for _, h := range prepared {
+			all.Go(func() { w.hook(context.WithoutCancel(ctx), "after", h.app, h.in, h.hooks.After, h.hooks.Limit()) })
+		}
+		all.Wait()
+	}()
+	for _, h := range apps {
+		if h.in == nil {
+			w.lack("before:"+h.app, errors.New("it has no running instance"))
 			continue
 		}
-		if err := w.volume(ctx, v); err != nil {
-			return err
+		prepared = append(prepared, h)
+		w.hook(ctx, "before", h.app, h.in, h.hooks.Before, h.hooks.Limit())
+	}
+	for _, name := range volumes {
+		if v := state.Volumes.Get(snap, name); v != nil {
+			if err := w.volume(ctx, v); err != nil {
+				return err
+			}
 		}
-		copied[name] = true
 	}
 	return nil
 }
@@ -79,7 +121,9 @@ func (w *writer) hook(ctx context.Context, when, app string, in *model.Task, arg
 	if len(args) == 0 {
 		return
 	}
+	w.hooks.Lock()
 	w.report(fmt.Sprintf("running the command %s the copy in %s", when, app))
+	w.hooks.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var said restic.FirstWords
@@ -91,6 +135,8 @@ func (w *writer) hook(ctx context.Context, when, app string, in *model.Task, arg
 		err = fmt.Errorf("its exit code is %d: %s", code, bytes.TrimSpace(said))
 	}
 	if err != nil {
+		w.hooks.Lock()
+		defer w.hooks.Unlock()
 		w.lack(when+":"+app, err)
 	}
 }

@@ -6,10 +6,13 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sync"
 	"testing"
+	"time"
 
 	"appliance/raft/command"
 	"appliance/raft/model"
+	"appliance/raft/state"
 )
 
 // copier records when volumes are copied.
@@ -72,4 +75,74 @@ func TestHooks(t *testing.T) {
 	create("before:/test/web")
 	fail["dump"], fail["thaw"] = errors.New("disk full"), errors.New("no")
 	create("before:/test/db", "after:/test/db", "before:/test/web")
+}
+
+func TestAppsThatShareAVolumeAreAllPrepared(t *testing.T) {
+	m := newMaster(t, "m")
+	for _, name := range []string{"one", "two", "own"} {
+		m.volume(t, name, name)
+	}
+	m.Must(&command.RegisterNode{Node: model.Node{ID: "id-agent", Name: "agent", Role: model.RoleAgent, Addr: "10.0.0.9", Status: model.NodeReady, Level: command.Speaks}})
+	for app, volumes := range map[string][]string{"a": {"one"}, "b": {"two"}, "c": {"own"}, "d": {"one", "two"}} {
+		spec := model.AppSpec{ID: "/test/" + app, Instances: 1, Explicit: true, Backup: &model.BackupHooks{Before: []string{"+" + app}, After: []string{"-" + app}}}
+		for _, v := range volumes {
+			spec.Volumes = append(spec.Volumes, model.VolumeMount{Name: v, Path: "/" + v, Shared: true})
+		}
+		m.Deploy(spec)
+		m.Run(app+".1", spec.ID, "agent")
+	}
+	var did []string
+	m.Volumes = copier{m.Volumes, &did}
+	var thawing sync.WaitGroup
+	thawing.Add(3)
+	m.Exec = func(_ context.Context, _ *model.Task, args []string, _ io.Writer) (int, error) {
+		if slices.Contains([]string{"-a", "-b", "-d"}, args[0]) { // none of them waits for the end of another
+			thawing.Done()
+			if thawing.Wait(); args[0] != "-a" {
+				return 0, nil
+			}
+		}
+		did = append(did, args[0])
+		return 0, nil
+	}
+	m.create(t, Place{Repository: t.TempDir(), Password: "correct horse"}, 0)
+	if want := []string{"+a", "+d", "+b", "copy one", "copy two", "-a", "+c", "copy own", "-c"}; !slices.Equal(did, want) {
+		t.Errorf("%q, want %q", did, want)
+	}
+}
+
+// moving is a volume whose master is lost during the first copy.
+type moving struct {
+	Volumes
+	lose func()
+}
+
+func (m *moving) Backup(ctx context.Context, name string, w io.Writer) error {
+	if lose := m.lose; lose != nil {
+		m.lose = nil
+		lose()
+		fmt.Fprint(w, "the beginning")
+		return errors.New("connection reset")
+	}
+	return m.Volumes.Backup(ctx, name, w)
+}
+
+func TestVolumeIsCopiedFromItsNextMaster(t *testing.T) {
+	m, next := newMaster(t, "m"), newMaster(t, "next")
+	m.volume(t, "shop", "text")
+	own := state.Volumes.Get(m.Cluster.Store.Snapshot(), "shop").Primary
+	move := func(to string) {
+		both := []string{own, "other"}
+		m.Must(&command.MoveVolume{Name: "shop", Epoch: state.Volumes.Get(m.Cluster.Store.Snapshot(), "shop").Epoch, Primary: to, InSync: both, Members: both})
+	}
+	move(own)
+	move("other")
+	m.Volumes = &moving{m.Volumes, func() { time.AfterFunc(100*time.Millisecond, func() { move(own) }) }}
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	if b, err := m.Create(t.Context(), at, 0, quiet); err != nil || b.Flaws() != "" {
+		t.Fatal(b.Flaws(), err)
+	}
+	if _, err := next.Restore(t.Context(), at, "", quiet); err != nil || next.content(t, "shop") != "text" {
+		t.Error("it is not restored:", err)
+	}
 }

@@ -138,7 +138,8 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 	}
 	if err == nil {
 		r.report(fmt.Sprintf("restoring the state of %s", head.Time.Local().Format(time.DateTime)))
-		unsure, err = r.commit(ctx, file, volumes, withoutData(then, out))
+		allKeys := !slices.ContainsFunc(out.Missing, func(part string) bool { return strings.HasPrefix(part, keyDir) })
+		unsure, err = r.commit(ctx, file, volumes, withoutData(then, out), allKeys)
 	}
 	if unsure {
 		return err
@@ -276,7 +277,7 @@ func withoutData(then *state.Snapshot, out *Restored) (again []string) {
 
 // commit replaces the state, and adds the volumes in the same entry: else apps would start with
 // empty ones.
-func (r *reader) commit(ctx context.Context, file []byte, volumes []model.Volume, again []string) (unsure bool, err error) {
+func (r *reader) commit(ctx context.Context, file []byte, volumes []model.Volume, again []string, allKeys bool) (unsure bool, err error) {
 	for name, f := range r.files {
 		id, ok := strings.CutPrefix(name, keyDir)
 		if !ok {
@@ -294,8 +295,9 @@ func (r *reader) commit(ctx context.Context, file []byte, volumes []model.Volume
 	if err := command.Stage(ctx, r.Proposer, id, file); err != nil {
 		return false, err
 	}
+	level := command.ClusterLevel(r.Store.Snapshot())
 	all := []command.Command{&command.EndRestore{ID: id, Commit: true, At: time.Now().UTC(), Foreign: true,
-		WithData: command.ClusterLevel(r.Store.Snapshot()) >= command.LevelRestoreWithData}}
+		WithData: level >= command.LevelRestoreWithData, WithKeys: allKeys && level >= command.LevelRestoreWithKeys}}
 	all = append(all, &command.ForgetTasks{Tasks: again})
 	for _, v := range volumes {
 		all = append(all, &command.PutVolume{Volume: v})

@@ -2,16 +2,21 @@ package volumes
 
 import (
 	"archive/tar"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/url"
+	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
+	"appliance/nfs/server"
 	"appliance/node/doctor"
+	"appliance/raft/durable"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
 	"appliance/raft/state"
@@ -46,18 +51,38 @@ func (v *Service) Backup(ctx context.Context, name string, w io.Writer) error {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s, which serves the volume, answers %s", n.Name, resp.Status)
+		why, _ := io.ReadAll(io.LimitReader(resp.Body, maxReason)) // the status is enough
+		return fmt.Errorf("%s, which serves the volume, answers %s: %s", n.Name, resp.Status, bytes.TrimSpace(why))
 	}
-	_, err = io.Copy(w, resp.Body)
-	return err
+	if _, err = io.Copy(w, resp.Body); err != nil {
+		return fmt.Errorf("the copy from %s, whose log may say more, has ended early: %w", n.Name, err)
+	}
+	return nil
 }
 
-// ServeBackup sends a volume of this master to another one. After an error the answer is truncated.
+// maxReason limits the text of an error of ServeBackup, in bytes.
+const maxReason = 2 << 10
+
+// ServeBackup sends a volume of this master to another one. An error after the first byte truncates the answer.
 func (v *Service) ServeBackup(w http.ResponseWriter, r *http.Request) {
-	if err := v.pack(r.Context(), r.URL.Query().Get("id"), w); err != nil {
+	out := &watchedWriter{Writer: w}
+	if err := v.pack(r.Context(), r.URL.Query().Get("id"), out); err != nil {
 		v.Log.Warn("cannot copy a volume for a backup", "err", err)
-		panic(http.ErrAbortHandler) // the receiver must not take it for complete
+		if out.used {
+			panic(http.ErrAbortHandler) // the receiver must not take it for complete
+		}
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 	}
+}
+
+type watchedWriter struct {
+	io.Writer
+	used bool
+}
+
+func (w *watchedWriter) Write(p []byte) (int, error) {
+	w.used = true
+	return w.Writer.Write(p)
 }
 
 // openTime limits how long a request waits until a volume is served that was just created or moved here.
@@ -117,7 +142,7 @@ func (v *Service) Restore(ctx context.Context, name string, in io.Reader) (model
 	for ctx.Err() == nil {
 		head, err := parts.Next()
 		if errors.Is(err, io.EOF) {
-			return vol, r.Finish()
+			return vol, v.finishRestore(r, vol.Identity())
 		}
 		if err == nil {
 			err = r.Put(head.Name, parts)
@@ -129,7 +154,35 @@ func (v *Service) Restore(ctx context.Context, name string, in io.Reader) (model
 	return vol, ctx.Err()
 }
 
-// careful stops reading before what is read fills the disk, which has the log, too.
+// unlisted is the directory with an empty file for each volume of Restore that the state may never get.
+func (v *Service) unlisted() string { return v.Node.Dir("unlisted") }
+
+func (v *Service) finishRestore(r *server.Restored, identity string) error {
+	if err := errors.Join(os.MkdirAll(v.unlisted(), 0o700), durable.Write(filepath.Join(v.unlisted(), identity), nil)); err != nil {
+		return err
+	}
+	return r.Finish()
+}
+
+// deleteOrphans deletes the volumes that a previous process has restored, if it ended before the state had them. Nobody
+// could see or remove them, and the next attempt needs their space. It returns those that must be looked at again.
+func (v *Service) deleteOrphans(ctx context.Context, found []os.DirEntry) []os.DirEntry {
+	if len(found) == 0 || !v.sync(ctx) {
+		return found
+	}
+	return slices.DeleteFunc(found, func(e os.DirEntry) bool {
+		var err error
+		if id := e.Name(); identified(v.Store.Snapshot(), id) == nil && !v.had(id) {
+			_, err = v.server.RemoveVolume(id)
+		}
+		return err == nil && os.RemoveAll(filepath.Join(v.unlisted(), e.Name())) == nil
+	})
+}
+
+// carefulStep is how many bytes careful reads between two looks at the disk.
+const carefulStep = 16 << 20
+
+// careful stops reading before what is read takes the last space from the volumes that apps use, or from the log.
 type careful struct {
 	io.Reader
 	dir     string
@@ -139,13 +192,13 @@ type careful struct {
 func (c *careful) Read(p []byte) (int, error) {
 	if c.allowed <= 0 {
 		disk, err := doctor.ReadDisk(c.dir)
-		if err == nil && disk.Free < disk.Size/20 {
+		if err == nil && disk.Free < max(disk.Size/20, reserve(disk.Size)+4*carefulStep) {
 			err = model.Errorf(model.CodeExhausted, "the disk of this master is too small").Because("only %d of %d MiB are free", disk.Free>>20, disk.Size>>20).Try("restore on a master with more space")
 		}
 		if err != nil {
 			return 0, err
 		}
-		c.allowed = 64 << 20
+		c.allowed = carefulStep
 	}
 	n, err := c.Reader.Read(p)
 	c.allowed -= n

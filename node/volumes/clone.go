@@ -65,7 +65,7 @@ func (v *Service) clone(ctx context.Context, from, to string, replace bool, sett
 		return missing(to)
 	case source.Local || old != nil && old.Local:
 		return model.Errorf(model.CodeConflict, "volume %s cannot be copied to %s", from, to).Because("local volumes are directories on the disks of their nodes").
-			Try("copy files with appliance cp")
+			Try("copy files with appliance volumes cp")
 	case from == to:
 		return model.Errorf(model.CodeInvalid, "volume %s cannot be copied to itself", from)
 	case old != nil && !replace:

@@ -1,13 +1,22 @@
 package volumes
 
 import (
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"appliance/node/doctor"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
+	"appliance/raft/needs"
 	"appliance/raft/state"
 )
 
@@ -49,5 +58,53 @@ func TestSnapshotAndRestore(t *testing.T) {
 	c.Run("db.1", "/test/db", "mm1")
 	if err := v.Clone(t.Context(), "unreadable", name, true); err == nil || !strings.Contains(err.Error(), "is in use") {
 		t.Errorf("a volume in use is not refused before the copy: %v", err)
+	}
+}
+
+func TestCopyThatDoesNotFitLeavesRoomForApps(t *testing.T) {
+	dir := needs.Disk(t, "200m")
+	f, err := os.Create(filepath.Join(dir, "copy"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	_, err = io.Copy(f, &careful{Reader: rand.NewChaCha8([32]byte{}), dir: dir})
+	if disk, _ := doctor.ReadDisk(dir); model.CodeOf(err) != model.CodeExhausted || disk.Free < reserve(disk.Size)+32<<20 {
+		t.Errorf("%d MiB are free: %v", disk.Free>>20, err)
+	}
+}
+
+func TestOtherMasterSaysWhyItSendsNoVolume(t *testing.T) {
+	v, w := storage(t, commandtest.New(), "id-mm1", t.TempDir()), httptest.NewRecorder()
+	v.ServeBackup(w, httptest.NewRequest("GET", PathBackup+"?id=none@1", nil))
+	if w.Code == http.StatusOK || !strings.Contains(w.Body.String(), "none@1") {
+		t.Error(w.Code, w.Body)
+	}
+}
+
+func TestRestoreThatCrashedLeavesNoVolume(t *testing.T) {
+	c := commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}})
+	c.Must(&command.RegisterNode{Node: model.Node{ID: "id-mm1", Name: "mm1", Role: model.RoleMaster, Status: model.NodeReady, Level: command.Speaks}})
+	v := storage(t, c, "id-mm1", t.TempDir())
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: []string{"id-mm1"}, ID: "1"}})
+	v.adopt(t.Context(), c.Store.Snapshot())
+	made := map[string]model.Volume{}
+	for _, name := range []string{"listed", "used", "orphan"} {
+		vol, err := v.duplicate(t.Context(), state.Volumes.Get(c.Store.Snapshot(), "data"), name)
+		if made[name] = vol; err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.Must(&command.PutVolume{Volume: made["listed"]})
+	v.remember("used@" + made["used"].ID) // a recovery has lost its row
+	found, _ := os.ReadDir(v.unlisted())
+	if left := v.deleteOrphans(t.Context(), found); len(left) > 0 {
+		t.Error("left:", left)
+	}
+	for name, vol := range made {
+		if got := slices.Contains(v.server.Volumes(), vol.Identity()); got != (name != "orphan") {
+			t.Errorf("%s is there: %v", name, got)
+		}
 	}
 }

@@ -12,7 +12,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"os"
 	"path"
 	"slices"
 	"strings"
@@ -109,7 +108,8 @@ func fileError(err error, volume string) error {
 	case errors.Is(err, syscall.ELOOP):
 		return model.Errorf(model.CodeInvalid, "%s in volume %s is behind a symbolic link", at.Path, volume).Because("links are not followed there").Try("name the directory that the link leads to")
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
-		return model.Errorf(model.CodeExhausted, "volume %s is full", volume).Because("%v", err).Try("change its limit: appliance volumes resize %s SIZE", volume)
+		return model.Errorf(model.CodeExhausted, "volume %s is full", volume).Because("%v", err).
+			Try("change its limit: appliance volumes resize %s SIZE; for a local one, in the app file", volume)
 	case errors.Is(err, client.ErrClosed), errors.Is(err, syscall.EINTR):
 		return model.Errorf(model.CodeUnavailable, "volume %s does not answer any more", volume).Because("%v", err).Try("see which master serves it, and try again: appliance volumes")
 	}
@@ -120,7 +120,7 @@ func fileError(err error, volume string) error {
 func (v *Service) tree(ctx context.Context, vol *model.Volume) (tree shell.Tree, end func(), err error) {
 	id := vol.Identity()
 	if vol.Local {
-		root, err := os.OpenRoot(v.local(id))
+		root, err := v.openLocal(ctx, vol)
 		if errors.Is(err, fs.ErrNotExist) {
 			err = model.Errorf(model.CodeConflict, "volume %s has no files yet", vol.Name).Because("its first instance makes the directory")
 		}

@@ -55,7 +55,7 @@ func volumesForFiles(t *testing.T) *Service {
 	if !v.adopt(t.Context(), c.Store.Snapshot()) {
 		t.Fatal("the volume is not served")
 	}
-	if _, err := v.makeLocal(state.Volumes.Get(c.Store.Snapshot(), "local")); err != nil {
+	if _, err := v.makeLocal(t.Context(), state.Volumes.Get(c.Store.Snapshot(), "local")); err != nil {
 		t.Fatal(err)
 	}
 	return v

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"net/http"
 	"os"
@@ -110,20 +111,29 @@ func (v *Service) Faults() []doctor.VolumeFault {
 	return nil
 }
 
-// PathStatus is the path of ServeStatus on every master.
+// PathStatus is the path of ServeStatus on every node.
 const PathStatus = "/rpc/volume/status"
 
-// maxStatus limits its response, in bytes.
-const maxStatus = 4 << 20
+const (
+	maxStatus = 4 << 20 // limits its response, in bytes
+	maxAsked  = 64      // nodes at a time
+)
 
-// ServeStatus returns the status of the volumes whose primary this master is, by identity.
+// reported returns the volumes that have a status: all but plain directories, whose use is not known without reading them.
+func reported(snap *state.Snapshot) iter.Seq[*model.Volume] {
+	return volumesThat(snap, func(vol *model.Volume) bool { return !vol.Local || sized(vol) })
+}
+
+// ServeStatus returns the status of the volumes whose primary this node is, by identity.
 func (v *Service) ServeStatus(w http.ResponseWriter, _ *http.Request) {
 	out := map[string]model.VolumeStatus{}
-	for vol := range served(v.Store.Snapshot()) {
+	for vol := range reported(v.Store.Snapshot()) {
 		if vol.Primary != v.Node.ID || v.wasReplaced(vol) {
 			continue
 		}
-		if why, _ := v.failure(vol.Identity()); why != "" { // then Stats may hang
+		if vol.Local {
+			out[vol.Identity()] = v.sizedStatus(vol)
+		} else if why, _ := v.failure(vol.Identity()); why != "" { // then Stats may hang
 			out[vol.Identity()] = model.VolumeStatus{Failed: why}
 		} else if s, err := v.server.Stats(vol.Identity()); err == nil {
 			out[vol.Identity()] = model.VolumeStatus{Failed: s.Failed, UsedBytes: &s.Bytes}
@@ -132,14 +142,15 @@ func (v *Service) ServeStatus(w http.ResponseWriter, _ *http.Request) {
 	_ = json.NewEncoder(w).Encode(out) // the caller notices a truncated one
 }
 
-// Status asks the primaries for the status of their volumes, by identity. Those of masters that do not respond in
+// Status asks the primaries for the status of their volumes, by identity. Those of nodes that do not respond in
 // time, or are of an older release, are missing.
 func (v *Service) Status(ctx context.Context) map[string]model.VolumeStatus {
 	snap := v.Store.Snapshot()
 	out, asked := map[string]model.VolumeStatus{}, map[string]bool{}
 	var mu sync.Mutex
 	var all errgroup.Group
-	for vol := range served(snap) {
+	all.SetLimit(maxAsked)
+	for vol := range reported(snap) {
 		n := state.Nodes.Get(snap, vol.Primary)
 		if n == nil || asked[n.ID] || !v.Alive(n.ID) {
 			continue

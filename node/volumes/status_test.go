@@ -81,7 +81,7 @@ func TestVolumeIsServedWithoutItsMark(t *testing.T) {
 	if !v.adopt(t.Context(), c.Store.Snapshot()) || len(v.server.Serving()) != 1 {
 		t.Error("it is not served")
 	}
-	if _, err := v.makeLocal(&model.Volume{Name: "local", ID: "2", Primary: "id-mm1", Local: true}); err != nil {
+	if _, err := v.makeLocal(t.Context(), &model.Volume{Name: "local", ID: "2", Primary: "id-mm1", Local: true}); err != nil {
 		t.Error(err)
 	}
 	if err := os.Remove(v.Node.Dir("served")); err != nil {

@@ -50,6 +50,9 @@ type Service struct {
 
 	mounting   singleflight.Group // of other NFS servers
 	unmounting sync.Mutex         // held while unused ones are unmounted
+	sizing     sync.Mutex         // held while the file system of a local volume is made, mounted, enlarged or removed
+
+	orphans []os.DirEntry // in unlisted at the start; used only by discard
 
 	fenced map[string]time.Time // node id and volume -> StatusSince of the node when it was fenced; used only by serve
 }
@@ -82,6 +85,7 @@ func diskOf(node config.Config) string {
 // mounts.
 func Open(c Config) (*Service, error) {
 	v := &Service{Config: c}
+	v.orphans, _ = os.ReadDir(v.unlisted()) // an error means that nothing was ever restored
 	disk, err := doctor.ReadDisk(diskOf(c.Node))
 	if err != nil {
 		return nil, err
@@ -192,7 +196,7 @@ func (v *Service) Mount(ctx context.Context, name string) (string, error) {
 			Try("deploy the app again: that creates a new, empty volume")
 	}
 	if vol.Local {
-		return v.makeLocal(vol)
+		return v.makeLocal(ctx, vol)
 	}
 	spec := v.spec(vol.Identity())
 	if err := mount.Mount(ctx, spec); err != nil {
@@ -266,6 +270,7 @@ func (v *Service) discard(ctx context.Context) error {
 		}
 		if time.Since(began) >= sweepEvery { // at first it is not known which masters are lost
 			v.deleteUnwanted(ctx, snap)
+			v.orphans = v.deleteOrphans(ctx, v.orphans) // and an entry of the previous process may be on its way
 		}
 		wait, cancel := context.WithTimeout(ctx, every)
 		_ = snap.Wait(wait, state.RemovedVolumes.Name)

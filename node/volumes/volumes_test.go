@@ -329,6 +329,77 @@ func TestLocalVolume(t *testing.T) {
 	}
 }
 
+// An app cannot fill the disk through a local volume with a size, and neither can the size itself.
+func TestLocalVolumeWithASize(t *testing.T) {
+	needs.Tool(t, "mke2fs", "e2fsprogs")
+	c := commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}})
+	c.Must(&command.RegisterNode{Node: model.Node{ID: "id-ms1", Name: "ms1", Role: model.RoleAgent, Status: model.NodeReady, Level: command.Speaks}})
+	v := storage(t, c, "id-ms1", t.TempDir())
+	v.Node.Data = needs.Disk(t, "220m")
+	start := func(task string, size int) (string, error) {
+		c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, User: "70:71", Volumes: []model.VolumeMount{{Name: "db", Path: "/data", Local: true, Size: size}}})
+		c.Run(task, "/test/db", "ms1")
+		defer c.Observe(task, model.TaskKilled, nil)
+		return v.Mount(t.Context(), "db")
+	}
+	row := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "db") }
+	if _, err := start("db.1", 100); model.CodeOf(err) != model.CodeExhausted {
+		t.Fatal("a size that takes the reserve of the disk:", err)
+	}
+	dir, err := start("db.2", 32)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var st syscall.Stat_t
+	if names, _ := os.ReadDir(dir); len(names) != 0 || syscall.Stat(dir, &st) != nil || st.Uid != 70 || st.Mode&0o777 != 0o777 {
+		t.Errorf("a new volume has %v, %+v", names, st)
+	}
+	write := func() error { return os.WriteFile(filepath.Join(dir, "file"), make([]byte, 40<<20), 0o600) }
+	if err := write(); !errors.Is(err, syscall.ENOSPC) {
+		t.Error("beyond the size:", err)
+	}
+	if s := v.sizedStatus(row()); s.SizeBytes != 32<<20 || s.UsedBytes == nil || *s.UsedBytes < 30<<20 {
+		t.Errorf("full: %+v", s)
+	}
+	if _, err := start("db.3", 100); model.CodeOf(err) != model.CodeExhausted {
+		t.Error("growth into the reserve:", err)
+	}
+	if _, err := start("db.4", 0); err != nil {
+		t.Error("after that:", err)
+	}
+	for task, size := range []int{64, 32, 0} { // then as by a rollback
+		if _, err := start(fmt.Sprint("db.n", task), size); err != nil || write() != nil || v.sizedStatus(row()).SizeBytes != 64<<20 {
+			t.Fatalf("size %d: %v, %v, %+v", size, err, write(), v.sizedStatus(row()))
+		}
+	}
+
+	if err := syscall.Unmount(v.local(row().Identity()), 0); err != nil { // as by a restart of the machine
+		t.Fatal(err)
+	}
+	root, err := v.openLocal(t.Context(), row())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if st, err := root.Stat("file"); err != nil || st.Size() != 40<<20 {
+		t.Error("mounted again:", st, err)
+	}
+	root.Close()
+	if err := os.Remove(v.fileSystem(row().Identity()).File); err != nil { // as by somebody who needs space
+		t.Fatal(err)
+	}
+	if root, err = v.openLocal(t.Context(), row()); err != nil || root.Close() != nil || v.sizedStatus(row()).Failed == "" {
+		t.Error("its files cannot be saved, or the fault is not shown any more:", err)
+	}
+	c.Must(&command.DeleteVolume{Name: "db", At: commandtest.Start})
+	if !v.deleteRemoved(t.Context(), c.Store.Snapshot()) {
+		t.Error("not deleted")
+	}
+	if left, _ := os.ReadDir(v.Node.Dir("local")); len(left) != 0 {
+		t.Errorf("left: %v", left)
+	}
+}
+
 // unanswered carries commands out, but its answers are lost.
 type unanswered struct{ command.Proposer }
 

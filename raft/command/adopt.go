@@ -32,7 +32,7 @@ func empty(s *state.Snapshot) *model.Error {
 //
 // The other cluster's nodes are not adopted, nor their tasks, services and checks, nor the placement of
 // volumes. Its sessions and their locks end, since their owners cannot renew them here.
-func adopt(tx *state.Tx, index uint64, from *state.Snapshot, at time.Time) (out Restored) {
+func adopt(tx *state.Tx, index uint64, from *state.Snapshot, at time.Time, withKeys bool) (out Restored) {
 	own := collect(state.APITokens.All(&tx.Snapshot)) // whoever set this cluster up keeps access
 	tx.Replace(index, from, kept...)
 	for _, token := range own {
@@ -51,7 +51,7 @@ func adopt(tx *state.Tx, index uint64, from *state.Snapshot, at time.Time) (out 
 		}
 	}
 	if ClusterLevel(&tx.Snapshot) >= levelOwnKeys {
-		orderAgain(tx, index)
+		orderAgain(tx, index, withKeys)
 	}
 	for s := range state.Sessions.All(from) {
 		_, _ = (&DestroySession{ID: s.ID, At: at}).apply(tx, index) // never fails
@@ -72,16 +72,17 @@ func adopt(tx *state.Tx, index uint64, from *state.Snapshot, at time.Time) (out 
 }
 
 // orderAgain removes what the cluster gets again by itself: certificates, and accounts at their CAs. Their keys are
-// sealed with a key that may be lost.
-func orderAgain(tx *state.Tx, index uint64) {
+// sealed with a key that may be lost. If it is not, only those of the other cluster's own CA go: no public one signs before
+// the names lead to this cluster, and then visitors are already there.
+func orderAgain(tx *state.Tx, index uint64, withKeys bool) {
 	for _, c := range collect(state.Certificates.All(&tx.Snapshot)) {
-		if c.Source != model.CertAdded {
+		if c.Source != model.CertAdded && (c.Source != model.CertACME || !withKeys) {
 			_, _ = (&DeleteCertificate{Name: c.Name}).apply(tx, index) // never fails
 		}
 	}
 	for c := range state.Clusters.All(&tx.Snapshot) {
 		for _, i := range c.Issuers {
-			if i.KeyID == "" { // else the account has a key that the cluster cannot make
+			if i.KeyID == "" && !withKeys { // else the account has a key that the cluster cannot make
 				state.Secrets.Delete(tx, index, model.IssuerSecret(i.Name))
 			}
 		}

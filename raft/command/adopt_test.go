@@ -107,3 +107,18 @@ func TestNewClusterAdoptsTheStateOfALostOne(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestCertificatesComeWithTheirKeys(t *testing.T) {
+	store, index := state.New(), uint64(0)
+	m := NewMachine(store)
+	do := func(c Command) Result { index++; return apply(t, m, index, c) }
+	do(&InitCluster{Cluster: model.Cluster{ID: "new", Level: Speaks}})
+	stage(do, "r", lost(t), ChunkSize)
+	if err := do(&EndRestore{ID: "r", Commit: true, At: noon, Foreign: true, WithKeys: true}).Err; err != nil {
+		t.Fatal(err)
+	}
+	s := store.Snapshot()
+	if state.Certificates.Get(s, "ordered") == nil || state.Secrets.Get(s, model.CertSecret("ordered")) == nil || state.Secrets.Get(s, model.IssuerSecret("private")) == nil {
+		t.Error("the certificate or its account is gone")
+	}
+}

@@ -66,7 +66,7 @@ func clearStaged(tx *state.Tx, index uint64) {
 //
 // Rows about the present machines are not replaced: nodes, join tokens, leases
 // and the placement of volumes, whose epochs must never go back, events and the
-// audit log. A volume whose data is being deleted is not restored. Live tasks
+// audit log. A volume that was deleted is not restored. Live tasks
 // that the file has stay. All others are removed: agents stop those that run,
 // and the scheduler replaces those that are missing. What runs once and has run by
 // now does not run again.
@@ -79,17 +79,22 @@ type EndRestore struct {
 	Foreign bool `json:"foreign,omitempty" level:"2"`
 	// WithData says that the volumes of that cluster come, too. So what ran once there does not run again.
 	WithData bool `json:"withData,omitempty" level:"7"`
+	// WithKeys says that the keys of its secrets come, too. So its certificates need not be ordered again.
+	WithKeys bool `json:"withKeys,omitempty" level:"8"`
 }
 
-// LevelRestoreWithData is the protocol level of EndRestore.WithData.
-const LevelRestoreWithData = 7
+// The protocol levels of EndRestore.WithData and WithKeys.
+const (
+	LevelRestoreWithData = 7
+	LevelRestoreWithKeys = 8
+)
 
 // Restored is the result of EndRestore.
 type Restored struct {
 	Header archive.Header `json:"header"` // of the file
-	// For a file of another cluster: what could not be restored.
+	// What could not be restored.
 	SealedWith []string `json:"sealedWith,omitempty"` // keys of secrets that this cluster does not have
-	Volumes    []string `json:"volumes,omitempty"`    // whose data was on the other cluster's machines
+	Volumes    []string `json:"volumes,omitempty"`    // whose data was deleted since, or was on another cluster's machines
 }
 
 // kept are the tables that a restore does not replace.
@@ -113,7 +118,7 @@ func (c *EndRestore) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	}
 	snap := then.Snapshot()
 	if c.Foreign {
-		out := adopt(tx, index, snap, c.At)
+		out := adopt(tx, index, snap, c.At, c.WithKeys)
 		if c.WithData {
 			restoreTasks(tx, index, snap)
 		}
@@ -127,15 +132,31 @@ func (c *EndRestore) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	restoreCluster(tx, index, snap)
 	restoreTasks(tx, index, snap)
 	setClusterIPs(tx, index)
-	for v := range state.Volumes.All(snap) {
-		if state.Volumes.Get(&tx.Snapshot, v.Name) == nil && state.RemovedVolumes.Get(&tx.Snapshot, v.Identity()) == nil {
+	removed := restoreVolumes(tx, index, snap, head.Cluster)
+	clearStaged(tx, index)
+	record(tx, index, c.At, "cluster", head.Name, fmt.Sprintf("state was replaced by the snapshot of %s", head.Time.UTC().Format(time.RFC3339)), nil)
+	return Restored{Header: head, Volumes: removed}, nil
+}
+
+// levelRemovedStaysAway is the protocol level from which on a restore does not bring back the row of a volume whose data was deleted.
+const levelRemovedStaysAway = 8
+
+// restoreVolumes adds the volumes that only the file has, if their data may exist: a recovery since then may have lost the
+// entry that created them, and those without an id may be from before data was deleted. It returns the names of the others.
+func restoreVolumes(tx *state.Tx, index uint64, from *state.Snapshot, cluster string) (removed []string) {
+	then, now := state.Clusters.Get(from, cluster), state.Clusters.Get(&tx.Snapshot, cluster)
+	nothingLost := ClusterLevel(&tx.Snapshot) >= levelRemovedStaysAway && then != nil && then.Generation == now.Generation
+	for v := range state.Volumes.All(from) {
+		switch {
+		case state.Volumes.Get(&tx.Snapshot, v.Name) != nil:
+		case state.RemovedVolumes.Get(&tx.Snapshot, v.Identity()) != nil, nothingLost && v.ID != "":
+			removed = append(removed, v.Name)
+		default:
 			back := *v
 			state.Volumes.Put(tx, index, &back)
 		}
 	}
-	clearStaged(tx, index)
-	record(tx, index, c.At, "cluster", head.Name, fmt.Sprintf("state was replaced by the snapshot of %s", head.Time.UTC().Format(time.RFC3339)), nil)
-	return Restored{Header: head}, nil
+	return removed
 }
 
 // LoadArchive reads a snapshot file and checks whether it may replace the state

@@ -43,7 +43,7 @@ func createLocalVolumes(tx *state.Tx, index uint64, t *model.Task) {
 			env = a.Env
 		}
 		state.Volumes.Put(tx, index, &model.Volume{Name: c.Volume, Env: env, Primary: t.Node, InSync: []string{t.Node}, Epoch: 1,
-			CreatedAt: t.PlacedAt, ID: t.ID[strings.LastIndexByte(t.ID, '.')+1:], Local: true})
+			CreatedAt: t.PlacedAt, ID: t.ID[strings.LastIndexByte(t.ID, '.')+1:], Local: true, MaxBytes: uint64(c.Size) << 20})
 		record(tx, index, t.PlacedAt, "volume", c.Volume, "was created", map[string]string{"node": t.Node})
 	}
 }
@@ -114,8 +114,11 @@ func (c *ResizeVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	switch {
 	case old == nil:
 		return nil, unknownVolume(c.Name)
-	case old.Local:
+	case old.Local && old.MaxBytes == 0:
 		return nil, model.Errorf(model.CodeConflict, "volume %s cannot have a limit", c.Name).Because("it is a directory on the disk of one node")
+	case old.Local:
+		return nil, model.Errorf(model.CodeConflict, "volume %s cannot be resized here", c.Name).Because("it is on the disk of one node").
+			Try("write its size in the app file, and deploy that")
 	}
 	v := *old
 	v.MaxBytes = c.MaxBytes

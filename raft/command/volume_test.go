@@ -83,31 +83,40 @@ func TestRemovedVolumesDuringAnUpgrade(t *testing.T) {
 	}
 }
 
-// A restore adds volumes that only the file has, but none whose data is being deleted.
+// A restore adds volumes that only the file has, but none whose data is known to be deleted.
 func TestRestoreAndRemovedVolumes(t *testing.T) {
-	store, do := ofMasters(t, 3)
-	for _, name := range []string{"kept", "removed", "freed"} {
-		do(&PutVolume{Volume: model.Volume{Name: name, Primary: "n1", ID: "one"}})
-	}
-	file := save(t, store)
-	do(&DeleteVolume{Name: "removed", At: noon})
-	do(&DeleteVolume{Name: "freed", At: noon})
-	for _, n := range []string{"n1", "n2", "n3"} {
-		do(&VolumeFreed{Identity: "freed@one", Node: n, At: noon})
-	}
-	do(&PutVolume{Volume: model.Volume{Name: "new", Primary: "n1", ID: "one"}})
-	stage(do, "r", file, ChunkSize)
-	if res := do(audited(&EndRestore{ID: "r", Commit: true, At: noon})); res.Err != nil {
-		t.Fatal(res.Err)
-	}
-	s := store.Snapshot()
-	for name, want := range map[string]bool{"kept": true, "removed": false, "freed": true, "new": true} {
-		if got := state.Volumes.Get(s, name) != nil; got != want {
-			t.Errorf("%s is there: %t", name, got)
+	for _, c := range []struct {
+		level           int
+		recovered, back bool
+	}{{3, false, true}, {levelRemovedStaysAway, false, false}, {levelRemovedStaysAway, true, true}} {
+		store, do := ofMasters(t, c.level)
+		for _, name := range []string{"kept", "removed", "freed"} {
+			do(&PutVolume{Volume: model.Volume{Name: name, Primary: "n1", ID: "one"}})
 		}
-	}
-	if state.RemovedVolumes.Get(s, "removed@one") == nil {
-		t.Error("a master that is away will keep the removed volume for ever")
+		file := save(t, store)
+		do(&DeleteVolume{Name: "removed", At: noon})
+		do(&DeleteVolume{Name: "freed", At: noon})
+		for _, n := range []string{"n1", "n2", "n3"} {
+			do(&VolumeFreed{Identity: "freed@one", Node: n, At: noon})
+		}
+		do(&PutVolume{Volume: model.Volume{Name: "new", Primary: "n1", ID: "one"}})
+		if c.recovered {
+			do(&RaiseGeneration{Generation: 2, At: noon})
+		}
+		stage(do, "r", file, ChunkSize)
+		var out Restored
+		if res := do(audited(&EndRestore{ID: "r", Commit: true, At: noon})); res.Err != nil || res.Decode(&out) != nil {
+			t.Fatal(res.Err)
+		}
+		s := store.Snapshot()
+		for name, want := range map[string]bool{"kept": true, "removed": false, "freed": c.back, "new": true} {
+			if got := state.Volumes.Get(s, name) != nil; got != want || slices.Contains(out.Volumes, name) == want {
+				t.Errorf("%+v: %s is there: %t; the user is told of %v", c, name, got, out.Volumes)
+			}
+		}
+		if state.RemovedVolumes.Get(s, "removed@one") == nil {
+			t.Error("a master that is away will keep the removed volume for ever")
+		}
 	}
 }
 

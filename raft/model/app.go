@@ -87,6 +87,8 @@ type VolumeMount struct {
 	Shared bool `json:"shared,omitempty" level:"3"` // several instances may write at the same time
 	// Local is for programs that replicate their data themselves. It counts when the volume is created.
 	Local bool `json:"local,omitempty" level:"4"` // on the disk of the node that runs the first instance: as fast as that disk, without copies. Instances that mount it run only there
+	// Size gives a local volume a file system of its own. A volume that was created without cannot get one.
+	Size int `json:"size,omitempty" level:"8"` // of a local volume in MiB, which it takes on the disk at once; it can be raised later, but not lowered. 0: no limit
 }
 
 // Check is a health check of a task, run by its agent.

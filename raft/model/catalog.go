@@ -103,7 +103,8 @@ type Volume struct {
 	// Local says that the volume is a directory on the disk of Primary, which may be any node. Tasks that mount
 	// it run there. It has no copies and no server.
 	Local bool `json:"local,omitempty" level:"4"`
-	// MaxBytes limits the sum of the sizes of files; 0: only the disk does.
+	// MaxBytes limits the sum of the sizes of files; 0: only the disk does. For a local volume it is the size that its
+	// first task has asked for; see VolumeStatus.
 	MaxBytes uint64 `json:"maxBytes,omitempty" level:"4"`
 	// UID, GID and Mode are those of the root directory when it is created; Mode 0 means 0777.
 	UID  uint32 `json:"uid,omitempty" level:"4"`
@@ -135,6 +136,9 @@ func VolumeName(identity string) string {
 type VolumeStatus struct {
 	UsedBytes *uint64 `json:"usedBytes,omitempty"` // sum of the sizes of files; nil: not known
 	Failed    string  `json:"failed,omitempty"`    // why the primary cannot serve it
+	// SizeBytes is that of a local volume's own file system, which may have grown. UsedBytes then includes
+	// what that needs for itself.
+	SizeBytes uint64 `json:"sizeBytes,omitempty"`
 }
 
 // RemovedVolume is a volume whose data some masters have not deleted yet. The row is removed with the last of them.

@@ -87,6 +87,7 @@ type Claim struct {
 	ReadOnly  bool
 	OneWriter bool
 	Local     bool // see VolumeMount
+	Size      int  // see VolumeMount
 	Job       bool // of an app that runs once and shares the volume; see command.ClaimsOf
 	declared  bool // see AppSpec.DeclaresShared
 }
@@ -100,7 +101,7 @@ func (t *Task) Claims(spec *AppSpec, instances int) []Claim {
 			continue
 		}
 		out = append(out, Claim{Volume: strings.ReplaceAll(m.Name, instanceMark, strconv.Itoa(t.Instance)), App: t.App, Task: t.ID,
-			ReadOnly: m.ReadOnly, OneWriter: spec.OneWriter(m, instances), Local: m.Local, declared: spec.DeclaresShared()})
+			ReadOnly: m.ReadOnly, OneWriter: spec.OneWriter(m, instances), Local: m.Local, Size: m.Size, declared: spec.DeclaresShared()})
 	}
 	return out
 }

@@ -59,6 +59,9 @@ func TestCareOfVolumes(t *testing.T) {
 	c.refuses("is in use", "volumes", "restore", volume, snapshot.To)
 	c.must("scale", appName, "0")
 	c.must("volumes", "restore", volume, snapshot.To)
+	if v := c.volume(volume); len(v.InSync) < 2 {
+		t.Errorf("the restored volume would be lost with %s", v.PrimaryName)
+	}
 	c.must("scale", appName, "1")
 	c.shows(user, "regretted", "first", "moved", "upgraded", "stopped")
 

@@ -27,6 +27,15 @@ func (t *test) kernelClient(ctx context.Context, g *guest) error {
 	return nil
 }
 
+// sizedVolumes runs the tests of loopfs with all capabilities, which root lacks in containers.
+func (t *test) sizedVolumes(ctx context.Context, g *guest) error {
+	if _, err := g.run(ctx, "cd /tmp && CI=true /vagrant/bin/loopfs.test -test.timeout 5m"); err != nil {
+		return fmt.Errorf("tests of local volumes with a size: %w", err)
+	}
+	t.say("%s: a local volume with a size is limited, and grows while it is used", g.name)
+	return nil
+}
+
 // volumeRatio matches a result of BenchmarkKernelClient: what was measured, and the ratio.
 var volumeRatio = regexp.MustCompile(`(?m)^BenchmarkKernelClient/([\w-]+).*\s([\d.]+) volume\s*$`)
 
