@@ -28,6 +28,10 @@ func (c *converter) routes(s *types.ServiceConfig, spec *model.AppSpec) (portles
 		}
 		return nil
 	}
+	if c.hidden(spec.Labels) {
+		c.warn(s.Name, "its routers for Traefik have no effect: Traefik has exposedByDefault=false, and the label traefik.enable=true is missing")
+		spec.Labels["traefik.enable"] = "false"
+	}
 	app := routing.App{Labels: spec.Labels, Others: c.allLabels(), Ports: len(spec.Ports), Routes: spec.Routes, Accept: c.accepted}
 	app.Port = func(text string) (int, error) {
 		n, err := strconv.Atoi(text)
@@ -63,6 +67,22 @@ func (c *converter) routes(s *types.ServiceConfig, spec *model.AppSpec) (portles
 
 // entryMiddlewares matches the option or variable by which Traefik applies middlewares to all routers of an entry point.
 var entryMiddlewares = regexp.MustCompile(`(?i)entrypoints[._].*[._]http[._]middlewares`)
+
+// notByDefault matches the option or variable by which Traefik serves only what has the label traefik.enable.
+var notByDefault = regexp.MustCompile(`(?i)providers[._](docker|swarm)[._]exposedbydefault=false`)
+
+// hidden reports whether the project's Traefik would ignore the routers of these labels.
+func (c *converter) hidden(labels map[string]string) bool {
+	if !routing.HasRouters(labels) || slices.ContainsFunc(slices.Collect(maps.Keys(labels)), func(name string) bool { return strings.EqualFold(name, "traefik.enable") }) {
+		return false
+	}
+	for _, s := range c.Services {
+		if c.replaced(&s) && slices.ContainsFunc(slices.Concat([]string(s.Command), s.Environment.ToMapping().Values()), notByDefault.MatchString) {
+			return true
+		}
+	}
+	return false
+}
 
 // guarded reports whether a route has a login or a list of addresses.
 func guarded(r model.Route) bool { return routing.Bypasses(&model.Route{}, &r) }

@@ -128,6 +128,18 @@ func TestMiddlewaresOfEntryPointsAreRefused(t *testing.T) {
 }
 
 // The forms that people have in their files, with what they mean.
+func TestWhatTraefikHidesGetsNoRoute(t *testing.T) {
+	for setting, want := range map[string]int{`command: ["--providers.docker.exposedByDefault=false"]`: 0,
+		`environment: {TRAEFIK_PROVIDERS_DOCKER_EXPOSEDBYDEFAULT: "false"}`: 0, `command: ["--providers.docker"]`: 1} {
+		router := "traefik.http.routers.a.rule=Host(`a`)"
+		services, _ := convert(t, `services: {proxy: {image: traefik, `+setting+`}, a: {image: a, labels: ["`+router+`"]}, b: {image: a, labels: ["`+router+
+			" && PathPrefix(`/b`)"+`", traefik.enable=true]}}`)
+		if a, b := services["a"].Spec.Routes, services["b"].Spec.Routes; len(a) != want || len(b) != 1 {
+			t.Errorf("%s: %v, %v", setting, a, b)
+		}
+	}
+}
+
 func TestFormsOfTraefikLabels(t *testing.T) {
 	yes := true
 	for _, c := range []struct {

@@ -162,7 +162,7 @@ func (rd *reader) add(r route, at place) bool {
 	switch {
 	case Bypasses(&first.Route, &r.Route) && (r.https || !first.https || r.priority == 0): // else the same is open by https in Traefik, too
 		rd.refuse("the routes %s and %s are both for %s%s, but let in different visitors: remove one", first.name, r.name, r.Host, r.Path)
-	case !reflect.DeepEqual(r.Route, bare) && !reflect.DeepEqual(r.Route, first.Route):
+	case !reflect.DeepEqual(r.Route, bare) && !reflect.DeepEqual(r.Route, first.Route), r.Port != first.Port && r.Port != AnyPort && first.Port != AnyPort:
 		rd.warn("the route %s has no effect: %s%s has another one already", r.name, r.Host, r.Path)
 	}
 	return true

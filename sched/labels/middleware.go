@@ -100,7 +100,9 @@ var middlewares = map[string]func(o settings, r *model.Route) error{
 			r.Redirect = &yes
 			o.take("scheme")
 			o.take("permanent")
-			o.take("port")
+			if o["port"] == "443" {
+				o.take("port")
+			}
 		}
 		return nil
 	},
@@ -114,7 +116,7 @@ var middlewares = map[string]func(o settings, r *model.Route) error{
 		return nil
 	},
 	"stripprefixregex": func(o settings, r *model.Route) error {
-		r.ReplacePath = &model.ReplacePath{Regex: "^(?:" + o.take("regex") + ")"}
+		r.ReplacePath = &model.ReplacePath{Regex: "^(?:" + strings.Join(list(o.take("regex")), "|") + ")"}
 		return nil
 	},
 	"addprefix": func(o settings, r *model.Route) error { r.AddPrefix = o.take("prefix"); return nil },
@@ -210,8 +212,8 @@ func setHeader(in *map[string]string, name, value string) {
 	(*in)[name] = value
 }
 
-// ofConnections are headers that people set for WebSockets, which work without that.
-var ofConnections = []string{"connection", "upgrade", "keep-alive"}
+// ofConnections are headers that routes cannot set. People do for WebSockets, which work without that.
+var ofConnections = []string{"connection", "upgrade", "keep-alive", "host"}
 
 func convertHeaders(o settings, r *model.Route) error {
 	for _, option := range slices.Sorted(maps.Keys(o)) {
@@ -229,7 +231,10 @@ func convertHeaders(o settings, r *model.Route) error {
 	}
 	if origins := slices.Concat(list(o.take("accesscontrolalloworiginlist")), list(o.take("accesscontrolalloworigin"))); len(origins) > 0 {
 		r.CORS = &model.CORS{Origins: origins, Methods: anyName(list(o.take("accesscontrolallowmethods"))), Headers: anyName(list(o.take("accesscontrolallowheaders"))),
-			Expose: list(o.take("accesscontrolexposeheaders")), Credentials: o.on("accesscontrolallowcredentials")}
+			Expose: list(o.take("accesscontrolexposeheaders"))}
+		if !slices.Contains(origins, "*") { // with that, browsers send none
+			r.CORS.Credentials = o.on("accesscontrolallowcredentials")
+		}
 		o.take("addvaryheader")
 		age, err := number(o.take("accesscontrolmaxage"))
 		if err != nil {

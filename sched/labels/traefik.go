@@ -80,6 +80,9 @@ func (rd *reader) private(field string, proxies []string) bool {
 	return true
 }
 
+// notSecure matches names of entry points for http that contain the usual one for https.
+var notSecure = regexp.MustCompile(`(in|un|non?[-_]?)secure`)
+
 // routers adds the routes of all routers, and takes their labels and those of the services.
 func (rd *reader) routers(own, defined settings) {
 	var secure, plain []string
@@ -88,7 +91,8 @@ func (rd *reader) routers(own, defined settings) {
 		at := traefikRouter + name + "."
 		entries := strings.ToLower(own[at+"entrypoints"])
 		entryPoints[name] = entries
-		if len(own.below(at+"tls")) > 0 || strings.Contains(entries, "secure") || strings.Contains(entries, "https") {
+		tls := len(own.below(at+"tls")) > 0 && !strings.EqualFold(own[at+"tls"], "false")
+		if tls || strings.Contains(notSecure.ReplaceAllString(entries, ""), "secure") || strings.Contains(entries, "https") {
 			secure = append(secure, name)
 		} else {
 			plain = append(plain, name)
