@@ -62,6 +62,7 @@ type handle struct {
 	ahead []client.Entry
 	end   bool
 	pos   uint64
+	given listed
 }
 
 func newFileSystem(c *client.Client, root proto.Attr) *fileSystem {

@@ -344,6 +344,38 @@ func (fs *fileSystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse
 
 func (fs *fileSystem) ReleaseDir(in *fuse.ReleaseIn) { fs.take(in.Fh) }
 
+// maxListed limits the names that an open directory remembers.
+const maxListed = 1 << 20
+
+// listed has the names that a program got from an open directory. A file that is replaced has a new entry at the end,
+// which must be left out: else a program that replaces each file that it gets would never finish.
+type listed struct {
+	names map[string]bool
+	order []listedName // by cookie
+}
+
+type listedName struct {
+	name   string
+	cookie uint64
+}
+
+func (l *listed) add(name string, cookie uint64) {
+	if l.names == nil {
+		l.names = map[string]bool{}
+	}
+	if len(l.order) < maxListed {
+		l.names[name], l.order = true, append(l.order, listedName{name, cookie})
+	}
+}
+
+// rewind forgets those after an offset: the program has gone back, or had no room for them.
+func (l *listed) rewind(off uint64) {
+	for last := len(l.order) - 1; last >= 0 && l.order[last].cookie > off; last-- {
+		delete(l.names, l.order[last].name)
+		l.order = l.order[:last]
+	}
+}
+
 // ReadDir continues at an offset, which is the server's cookie of the previous entry; offsets 0 and
 // 1 are "." and "..".
 func (fs *fileSystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
@@ -362,12 +394,16 @@ func (fs *fileSystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse
 	}
 	if off != h.pos || off == 2 {
 		h.ahead, h.end, h.pos = nil, false, off
+		h.given.rewind(off)
 	}
 	for {
 		for len(h.ahead) > 0 {
 			e := h.ahead[0]
-			if !out.AddDirEntry(fuse.DirEntry{Name: e.Name, Ino: e.Attr.Fileid, Mode: kinds[e.Attr.Type], Off: e.Cookie}) {
-				return fuse.OK
+			if !h.given.names[e.Name] {
+				if !out.AddDirEntry(fuse.DirEntry{Name: e.Name, Ino: e.Attr.Fileid, Mode: kinds[e.Attr.Type], Off: e.Cookie}) {
+					return fuse.OK
+				}
+				h.given.add(e.Name, e.Cookie)
 			}
 			h.ahead, h.pos = h.ahead[1:], e.Cookie
 		}

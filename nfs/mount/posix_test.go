@@ -54,7 +54,7 @@ func TestPOSIX(t *testing.T) {
 		{"rename replaces", renameReplaces}, {"rename directories", renameDirs}, {"unlinked file stays open", unlinkOpen},
 		{"truncate", truncates}, {"append from two hosts", appends}, {"exclusive create race", exclusive},
 		{"directories", directories}, {"links", links}, {"attributes", attributes}, {"large directory", largeDir},
-		{"listing while removing", removeAll}, {"random access", randomAccess}, {"special files", specials},
+		{"listing while removing", removeAll}, {"listing while replacing", replaceAll}, {"random access", randomAccess}, {"special files", specials},
 		{"record locks", recordLocks}, {"flock", flocks}, {"lock wait is interruptible", lockWait}, {"names", names}, {"statfs", statfs},
 		{"ordinary user", ordinaryUser}, {"executable", executable}, {"allocate", allocates}, {"holes and extended attributes", version42},
 	}
@@ -390,6 +390,31 @@ func removeAll(t *testing.T, a, b string) {
 	}
 }
 
+// replaceAll does what sed -i does, with more names than one answer of the server has. Then it lists them again.
+func replaceAll(t *testing.T, a, _ string) {
+	const n = 400
+	for i := range n {
+		must(t, unix.Mknod(fmt.Sprintf("%s/%0200d", a, i), unix.S_IFIFO|0o644, 0))
+	}
+	d, err := os.Open(a)
+	must(t, err)
+	defer d.Close()
+	seen := map[string]bool{}
+	for batch, err := d.Readdirnames(1); err != io.EOF; batch, err = d.Readdirnames(1) {
+		if must(t, err); seen[batch[0]] {
+			t.Fatalf("%s comes again", batch[0])
+		}
+		seen[batch[0]] = true
+		must(t, unix.Mknod(a+"/new", unix.S_IFIFO|0o644, 0))
+		must(t, os.Rename(a+"/new", filepath.Join(a, batch[0])))
+	}
+	_, err = d.Seek(0, io.SeekStart)
+	must(t, err)
+	if again, err := d.Readdirnames(0); err != nil || len(seen) != n || len(again) != n {
+		t.Fatalf("%d names, then %d: %v", len(seen), len(again), err)
+	}
+}
+
 func randomAccess(t *testing.T, a, b string) {
 	const size = 6 << 20
 	want := make([]byte, size)
@@ -527,6 +552,10 @@ func names(t *testing.T, a, b string) {
 	must(t, os.WriteFile(a+"/späße 日本", nil, 0o644))
 	_, err = os.Stat(b + "/späße 日本")
 	must(t, err)
+	must(t, os.WriteFile(a+"/sp\xe4\xdfe", nil, 0o644)) // Latin-1
+	if all, err := os.ReadDir(b); err != nil || len(all) != 3 || all[2].Name() != "sp\xe4\xdfe" {
+		t.Fatal(all, err)
+	}
 	_, err = os.Stat(b + "/" + long + "/x")
 	wantErr(t, err, syscall.ENOTDIR)
 }
