@@ -22,7 +22,8 @@ func (a *app) cpCmd() *cobra.Command {
 		Long: `Copy a file or directory between this machine and a running instance. One of the
 two has the form TASK:PATH or NAME:PATH; of an app, one of its healthy instances
 is taken. It goes into the destination if that is a directory, otherwise it
-becomes the destination. In the instance, the files belong to the app's user.
+becomes the destination. DIR/. means what is in DIR. In the instance, the files
+belong to the app's user.
 
 It works for every image, also for those without a shell, and needs the same
 permission as "appliance exec".`,
@@ -96,9 +97,13 @@ func copyOut(ctx context.Context, do action, source, target string, owner shell.
 }
 
 func copyIn(ctx context.Context, do action, source, target string) error {
+	contents := filepath.Base(source) == "."
 	source, err := localPath(source)
 	if err != nil {
 		return err
+	}
+	if contents {
+		source += "/."
 	}
 	archive, w := io.Pipe()
 	packed := make(chan error, 1)

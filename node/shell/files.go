@@ -41,14 +41,24 @@ func Pack(w io.Writer, root, name string) error {
 		var dir *os.Root
 		if dir, err = os.OpenRoot(self(f)); err == nil {
 			defer dir.Close()
-			err = packDir(archive, Dir{dir}, ".", top)
+			err = packDir(archive, Dir{dir}, ".", Top(name))
 		}
 	case info.Mode().IsRegular():
-		err = packFile(archive, func() (fs.File, error) { return os.Open(self(f)) }, top, info)
+		err = packFile(archive, func() (fs.File, error) { return os.Open(self(f)) }, top)
 	default:
 		err = fmt.Errorf("%s is neither a file nor a directory", name)
 	}
 	return errors.Join(err, archive.Close())
+}
+
+// Top returns with what the paths in the archive of a file or directory begin: its name, or a dot if only what it
+// contains is meant, as by DIR/. for cp(1).
+func Top(name string) string {
+	top := path.Base(path.Clean("/" + name))
+	if top == "/" || path.Base(name) == "." {
+		return "."
+	}
+	return top
 }
 
 // self is a path to an open file, which no other process can replace.
@@ -149,7 +159,7 @@ func (d Dir) SetInfo(name string, info fs.FileInfo, uid, gid int) error {
 	return errors.Join(os.Chmod(self(f), info.Mode()), os.Chtimes(self(f), time.Time{}, info.ModTime()))
 }
 
-// PackTree is Pack for a file or directory of a tree. Its path in the archive begins with top, which may be a dot.
+// PackTree is Pack for a file or directory of a tree. The paths of a directory begin with top, which may be a dot.
 func PackTree(w io.Writer, tree Tree, name, top string) error {
 	info, err := tree.Lstat(name)
 	if err != nil {
@@ -160,7 +170,7 @@ func PackTree(w io.Writer, tree Tree, name, top string) error {
 	case info.IsDir():
 		err = packDir(archive, tree, name, top)
 	case info.Mode().IsRegular():
-		err = packFile(archive, func() (fs.File, error) { return tree.Open(name) }, top, info)
+		err = packFile(archive, func() (fs.File, error) { return tree.Open(name) }, path.Base(name))
 	default:
 		err = model.Errorf(model.CodeInvalid, "%s is neither a file nor a directory", name).Try("if it is a link, name what it leads to")
 	}
@@ -235,7 +245,7 @@ func packDir(archive *tar.Writer, tree Tree, dir, top string) error {
 		to := path.Join(top, below)
 		switch {
 		case info.Mode().IsRegular():
-			return packFile(archive, func() (fs.File, error) { return tree.Open(name) }, to, info)
+			return packFile(archive, func() (fs.File, error) { return tree.Open(name) }, to)
 		case info.IsDir():
 			return packHead(archive, to+"/", "", info)
 		case info.Mode()&fs.ModeSymlink != 0:
@@ -259,8 +269,8 @@ func packHead(archive *tar.Writer, name, link string, info fs.FileInfo) error {
 	return archive.WriteHeader(h)
 }
 
-// packFile adds a file with the size that it had at first, even if it grows meanwhile.
-func packFile(archive *tar.Writer, open func() (fs.File, error), name string, info fs.FileInfo) error {
+// packFile adds a file with the size that it had when it was opened, even if it grows meanwhile.
+func packFile(archive *tar.Writer, open func() (fs.File, error), name string) error {
 	f, err := open()
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -269,6 +279,10 @@ func packFile(archive *tar.Writer, open func() (fs.File, error), name string, in
 		return err
 	}
 	defer f.Close()
+	info, err := f.Stat() // it may have replaced the one that was listed
+	if err != nil || !info.Mode().IsRegular() {
+		return cmp.Or(err, fmt.Errorf("%s is no file any more", name))
+	}
 	if err := packHead(archive, name, "", info); err != nil {
 		return err
 	}

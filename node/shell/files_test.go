@@ -45,6 +45,8 @@ func TestCopy(t *testing.T) {
 		{"file over another", "/src/a", "/dst/old", "dst/old", "one"},
 		{"directory into directory", "/src", "/dst/", "dst/src/sub/c", "three"},
 		{"directory with a new name", "src", "dst/new", "dst/new/sub/c", "three"},
+		{"what is in a directory", "/src/.", "/dst", "dst/sub/c", "three"},
+		{"that into a new one", "/src/.", "/dst/new", "dst/new/sub/c", "three"},
 		{"by a link to a directory", "/link/a", "/dst", "dst/a", "one"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -211,5 +213,27 @@ func TestLinksOfAnEarlierCopyAreNotFollowed(t *testing.T) {
 		if got, _ := os.ReadFile(own); string(got) != "mine" || (err == nil) != works {
 			t.Errorf("after %s the other file has %q: %v", name, got, err)
 		}
+	}
+}
+
+// replacing is a tree whose files are replaced by larger ones just before they are opened.
+type replacing struct{ Dir }
+
+func (r replacing) Open(name string) (fs.File, error) {
+	if err := errors.Join(r.WriteFile("new", []byte("a longer one"), 0o600), r.Rename("new", name)); err != nil {
+		return nil, err
+	}
+	return r.Dir.Open(name)
+}
+
+func TestReplacedFileIsCopiedWhole(t *testing.T) {
+	root, err := os.OpenRoot(tree(t, map[string]string{"a": "one"}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer root.Close()
+	var archive bytes.Buffer
+	if err := PackTree(&archive, replacing{Dir{root}}, "a", "a"); err != nil || !bytes.Contains(archive.Bytes(), []byte("a longer one")) {
+		t.Error("it is cut:", err)
 	}
 }

@@ -86,7 +86,7 @@ func (v *Service) files(w http.ResponseWriter, r *http.Request, vol *model.Volum
 		case shell.ActionList:
 			err = shell.ListTree(e.Stdout, tree, name)
 		case shell.ActionPack:
-			err = shell.PackTree(e.Stdout, tree, name, path.Base(name))
+			err = shell.PackTree(e.Stdout, tree, name, shell.Top(c.Args[0]))
 		case shell.ActionUnpack:
 			err = shell.UnpackTree(e.Stdin, tree, c.Args[0], shell.Kept)
 		default:
@@ -247,7 +247,7 @@ func (t *volumeTree) ReadDir(name string) ([]fs.DirEntry, error) {
 		})
 	}
 	slices.SortFunc(out, func(a, b fs.DirEntry) int { return strings.Compare(a.Name(), b.Name()) })
-	return out, err
+	return slices.CompactFunc(out, func(a, b fs.DirEntry) bool { return a.Name() == b.Name() }), err // a replaced one comes again
 }
 
 // entry knows only name and type before Info is called.
@@ -273,8 +273,18 @@ func (t *volumeTree) Open(name string) (fs.File, error) {
 	})
 }
 
-// Create implements shell.Tree.
+// Create implements shell.Tree. It replaces a symbolic link, as shell.Dir does.
 func (t *volumeTree) Create(name string, mode fs.FileMode) (io.WriteCloser, error) {
+	f, err := t.create(name, mode)
+	if err != nil {
+		if info, _ := t.Lstat(name); info != nil && info.Mode()&fs.ModeSymlink != 0 && t.Remove(name) == nil {
+			return t.create(name, mode)
+		}
+	}
+	return f, err
+}
+
+func (t *volumeTree) create(name string, mode fs.FileMode) (io.WriteCloser, error) {
 	f := &volumeFile{t: t, name: name}
 	t.buf = t.buf[:0]
 	return f, t.try("create", name, func(by client.Caller) error {

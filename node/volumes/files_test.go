@@ -169,6 +169,9 @@ func TestFilesStayInTheVolume(t *testing.T) {
 		if _, err := files(shell.ActionList, "device", nil); model.CodeOf(err) != model.CodeNotFound {
 			t.Errorf("%s: a device is written: %v", name, err)
 		}
+		if _, err := files(shell.ActionUnpack, "/", archive(&tar.Header{Name: "out", Typeflag: tar.TypeReg, Size: 1})); err != nil {
+			t.Errorf("%s: a file does not replace a link: %v", name, err)
+		}
 	}
 	if got, _ := os.ReadFile(secret); string(got) != "of the node" {
 		t.Errorf("the node's file has %q", got)
