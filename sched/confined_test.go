@@ -60,7 +60,8 @@ func TestVolumesThatExistAlready(t *testing.T) {
 		{"test", model.VolumeMount{Name: "disk-{instance}", Local: true, Size: 100}, model.CodeConflict},
 		{"test", model.VolumeMount{Name: "sized", Local: true, Size: 100}, ""},
 		{"test", model.VolumeMount{Name: "new", Local: true, Size: 10}, model.CodeInvalid},
-		{"test", model.VolumeMount{Name: "new", Size: 100}, model.CodeInvalid},
+		{"test", model.VolumeMount{Name: "new", Size: 100}, ""},
+		{"test", model.VolumeMount{Name: "new", Size: 100, ReadOnly: true}, model.CodeInvalid},
 		{"test", model.VolumeMount{Name: "disk-1", ReadOnly: true}, ""},
 		{"test", model.VolumeMount{Name: "db-{instance}", Local: true}, model.CodeConflict},
 	} {

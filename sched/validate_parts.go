@@ -68,10 +68,10 @@ func unique(f *faults, seen map[string]bool, key, path, format string) {
 	seen[key] = true
 }
 
-// The size of a local volume, in MiB: ext4 needs room for its journal, and has no files of 16 TiB.
+// The size of a volume, in MiB: ext4, for local ones, needs room for its journal, and has no files of 16 TiB.
 const (
-	minLocalSize = 16
-	maxLocalSize = 16<<20 - 1
+	minVolumeSize = 16
+	maxVolumeSize = 16<<20 - 1
 )
 
 func validateVolumes(f *faults, volumes []model.VolumeMount) {
@@ -84,8 +84,8 @@ func validateVolumes(f *faults, volumes []model.VolumeMount) {
 		f.check(v.Name == "" || model.ValidVolumeName(strings.ReplaceAll(v.Name, "{instance}", "0")), at+"/name", "%q: use up to 63 of a-z, A-Z, 0-9, _ . -", v.Name)
 		f.check(v.Name != "" || !v.Shared, at+"/shared", "is for cluster volumes only")
 		f.check(v.Name != "" || !v.Local, at+"/local", "is for cluster volumes only")
-		f.check(v.Size == 0 || v.Local, at+"/size", "is for local volumes only; others get a limit by: appliance volumes create NAME --size SIZE")
-		f.check(v.Size == 0 || v.Size >= minLocalSize && v.Size <= maxLocalSize, at+"/size", "%d: write MiB, from %d to %d", v.Size, minLocalSize, maxLocalSize)
+		f.check(v.Size == 0 || v.Name != "" && !v.ReadOnly, at+"/size", "is for cluster volumes that the app writes to")
+		f.check(v.Size == 0 || v.Size >= minVolumeSize && v.Size <= maxVolumeSize, at+"/size", "%d: write MiB, from %d to %d", v.Size, minVolumeSize, maxVolumeSize)
 		_, _, ok := model.ParseExport(v.NFS)
 		f.check(v.NFS == "" || ok, at+"/nfs", "%q: write the server and a clean absolute path, as in files.example.org:/srv/photos", v.NFS)
 		f.check(v.HostPath == "" || absolute(v.HostPath), at+"/hostPath", "%q must be a clean absolute path", v.HostPath)

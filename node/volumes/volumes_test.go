@@ -400,6 +400,22 @@ func TestLocalVolumeWithASize(t *testing.T) {
 	}
 }
 
+func TestSizeOfAnAppLimitsItsVolume(t *testing.T) {
+	c := commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}},
+		&command.RegisterNode{Node: model.Node{ID: "id-ms1", Name: "ms1", Role: model.RoleAgent, Status: model.NodeReady, Level: command.Speaks}},
+		&command.PutVolume{Volume: model.Volume{Name: "db", Primary: "id-ms1"}})
+	for i, step := range []struct{ size, want int }{{0, 0}, {32, 32}, {64, 64}, {32, 64}, {0, 64}} {
+		task := fmt.Sprint("db.", i)
+		c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: "db", Path: "/data", Size: step.size}}})
+		c.Run(task, "/test/db", "ms1")
+		c.Observe(task, model.TaskKilled, nil)
+		if got := state.Volumes.Get(c.Store.Snapshot(), "db").MaxBytes; got != uint64(step.want)<<20 {
+			t.Errorf("%+v: %d MiB", step, got>>20)
+		}
+	}
+}
+
 // unanswered carries commands out, but its answers are lost.
 type unanswered struct{ command.Proposer }
 

@@ -62,6 +62,7 @@ func (c *Place) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 		}
 		state.Tasks.Put(tx, index, &placed)
 		createLocalVolumes(tx, index, &placed)
+		limitVolumes(tx, index, &placed)
 		loseFormerWriters(tx, index, &placed)
 	}
 	for i := range c.Waiting {

@@ -48,6 +48,16 @@ func createLocalVolumes(tx *state.Tx, index uint64, t *model.Task) {
 	}
 }
 
+// limitVolumes gives the volumes of masters that a task writes to the size that its app asks for, unless they have a
+// higher one.
+func limitVolumes(tx *state.Tx, index uint64, t *model.Task) {
+	for _, c := range Claims(&tx.Snapshot, t) {
+		if v, size := state.Volumes.Get(&tx.Snapshot, c.Volume), uint64(c.Size)<<20; v != nil && !v.Local && !c.ReadOnly && v.MaxBytes < size {
+			_, _ = (&ResizeVolume{Name: v.Name, MaxBytes: size, At: t.PlacedAt}).apply(tx, index) // never fails
+		}
+	}
+}
+
 // MoveVolume changes which node serves a volume, or which copies are complete. It
 // is refused if the epoch is no longer the one that the proposer saw, or if the
 // new primary is not in sync.
