@@ -17,6 +17,8 @@ import (
 
 	"appliance/node/backup/restic/restictest"
 
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
 	"golang.org/x/sync/errgroup"
 )
 
@@ -82,12 +84,19 @@ func TestStorage(t *testing.T) {
 
 // A web console makes a folder as an empty object.
 func TestFolderOfS3IsNoFile(t *testing.T) {
-	s, err := S3(restictest.S3(t), &S3Keys{ID: restictest.S3ID, Secret: restictest.S3Secret})
+	address := restictest.S3(t)
+	s, err := S3(address, &S3Keys{ID: restictest.S3ID, Secret: restictest.S3Secret})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	if err := s.Save(t.Context(), "", nil); err != nil {
+	server, bucket, folder, _ := splitS3(address) // S3 has checked it
+	console, err := minio.New(server.Host, &minio.Options{Creds: credentials.NewStaticV4(restictest.S3ID, restictest.S3Secret, "")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Save would send a signature as the body, which the server does not wait for if the object is a folder.
+	if _, err := console.PutObject(t.Context(), bucket, folder, nil, 0, minio.PutObjectOptions{DisableContentSha256: true}); err != nil {
 		t.Fatal(err)
 	}
 	if list, err := s.List(t.Context(), "."); err != nil || len(list) > 0 {
