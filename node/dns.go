@@ -71,7 +71,7 @@ func (n *Node) routeAddrs(name string) ([]netip.Addr, bool) {
 	return frontAddrs(n.members.Cluster().VIP, own), true
 }
 
-// frontAddrs always has an address of IPv4, which is all that containers have.
+// frontAddrs returns the VIP, and a node's address unless the VIP is of IPv4: containers have no IPv6. Either may be empty.
 func frontAddrs(vip, own string) (out []netip.Addr) {
 	for _, addr := range []string{vip, own} {
 		if ip, err := netip.ParseAddr(addr); err == nil {

@@ -51,8 +51,8 @@ func Pack(w io.Writer, root, name string) error {
 	return errors.Join(err, archive.Close())
 }
 
-// Top returns with what the paths in the archive of a file or directory begin: its name, or a dot if only what it
-// contains is meant, as by DIR/. for cp(1).
+// Top returns the first part of all paths in the archive of a directory: its name, or a dot for the root and for
+// DIR/., which means only its contents, as for cp(1).
 func Top(name string) string {
 	top := path.Base(path.Clean("/" + name))
 	if top == "/" || path.Base(name) == "." {
