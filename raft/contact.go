@@ -34,6 +34,7 @@ type contact struct {
 	last      time.Time     // last contact, as of then
 	lastTerm  uint64        // term of the last contact
 	ledTerm   uint64        // last term in which this node led
+	endedTerm uint64        // last term whose leader is known to have ended
 	silent    time.Duration // time without contact, as far as this process ran
 	gaps      []gap         // the longest recent ones that ended in the term in which they began
 	term      uint64        // current term
@@ -147,11 +148,22 @@ func (c *contact) timeout() time.Duration {
 	return min(max(contactTimeout, gapFactor*c.delay()), maxContactTimeout)
 }
 
+// endTerm notes that the leader of a term has ended. Its messages are not late, so the timeout is the usual one until there
+// is contact in a later term.
+func (c *contact) endTerm(term uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.endedTerm = term
+}
+
 // overdue is by how much the time without contact exceeds the timeout; negative before that.
 func (c *contact) overdue() time.Duration {
 	timeout := c.timeout()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.endedTerm > 0 && c.lastTerm <= c.endedTerm {
+		timeout = contactTimeout
+	}
 	return c.silent - timeout
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"sync"
+	"time"
 
 	hraft "github.com/hashicorp/raft"
 )
@@ -44,6 +45,14 @@ func ReadFor(ctx context.Context, leader *Node, id string, term uint64) (uint64,
 
 // Term returns a node's term.
 func Term(n *Node) uint64 { return n.raft.CurrentTerm() }
+
+// Strain gives a node the contact timeout that follows from messages that were so late, for gapMemory.
+func Strain(n *Node, late time.Duration) {
+	n.contact.mu.Lock()
+	defer n.contact.mu.Unlock()
+	g := gap{duration{time.Now(), late}, true}
+	n.contact.gaps = []gap{g, g}
+}
 
 // Watch wraps a log store as a node does.
 func Watch(store hraft.LogStore) hraft.LogStore { return &diskLog{LogStore: store} }

@@ -60,8 +60,9 @@ func (s stream) Accept() (net.Conn, error) {
 	return incoming{conn, s.broken}, nil
 }
 
-// replaceLeader replaces a leader whose process is gone without waiting for an election timeout: its connections break
-// at once, and its machine refuses new ones. A silent leader is replaced when most voters have no contact with it.
+// replaceLeader replaces a leader that has ended without waiting for a timeout: its connections break at once, and its
+// machine refuses new ones, or it says that it has stepped down. A silent leader is replaced when most voters have no
+// contact with it.
 func (n *Node) replaceLeader(ctx context.Context) {
 	for ctx.Err() == nil {
 		select {
@@ -70,7 +71,7 @@ func (n *Node) replaceLeader(ctx context.Context) {
 				n.log.Debug("election after the leader fell silent", "err", err)
 			}
 		case <-n.trans.broken:
-			if err := n.replaceDeadLeader(ctx); err != nil {
+			if err := n.replaceEndedLeader(ctx); err != nil {
 				n.log.Debug("election after the loss of the leader", "err", err)
 			}
 		case <-ctx.Done():
@@ -78,33 +79,53 @@ func (n *Node) replaceLeader(ctx context.Context) {
 	}
 }
 
-func (n *Node) replaceDeadLeader(ctx context.Context) error {
+// replaceEndedLeader stands for election, in its turn, when the leader is known to lead no longer.
+func (n *Node) replaceEndedLeader(ctx context.Context) error {
+	term := n.raft.CurrentTerm()
 	id, addr := n.Leader()
-	if addr == "" || id == n.conf.ID || n.trans.deferElection.Load() || !n.gone(ctx, addr) {
+	ended := func() bool { return n.gone(ctx, addr) || n.resigned(ctx, id, addr, term) }
+	if addr == "" || id == n.conf.ID || !ended() {
 		return nil
 	}
+	n.contact.endTerm(term)
 	voters, err := n.voters()
 	if err != nil || voters == nil {
 		return err
 	}
-	delay := n.electionDelay(n.survey(ctx, voters, id))
-	sleep.For(ctx, delay)
-	if now, _ := n.Leader(); now != id || delay > 0 && !n.gone(ctx, addr) {
+	others := n.survey(ctx, voters, id)
+	if slices.ContainsFunc(others, func(o statusReply) bool { return o.Term > term }) {
+		return nil // an election has begun
+	}
+	delay, stands := n.electionDelay(others, len(voters))
+	if !stands {
 		return nil
 	}
-	n.log.Info("the leader's process is gone: this node stands for election", "leader", id)
+	sleep.For(ctx, delay)
+	if now, _ := n.Leader(); now != id || delay > 0 && !ended() {
+		return nil
+	}
+	n.log.Info("the leader has stepped down, or its process is gone: this node stands for election", "leader", id)
 	return n.trans.campaign(hraft.ServerID(n.conf.ID), hraft.ServerAddress(n.conf.Addr))
+}
+
+// resigned reports whether the leader of a term says that it has stepped down without a successor, as raft does when it
+// cannot write its log.
+func (n *Node) resigned(ctx context.Context, id, addr string, term uint64) bool {
+	ctx, cancel := context.WithTimeout(ctx, n.contact.slowdown()*surveyTimeout)
+	defer cancel()
+	st, err := n.rpc.status(ctx, n.locate(id, addr))
+	return err == nil && st.ID == id && st.Term == term && st.State != hraft.Leader.String()
 }
 
 // replaceSilentLeader stands for election, in its turn, when most voters have no contact with the leader. A node that is
 // partitioned itself gets no answers, and so does not stand.
 func (n *Node) replaceSilentLeader(ctx context.Context) error {
 	id, _ := n.Leader()
-	last := n.raft.LastContact()
+	last, term := n.raft.LastContact(), n.raft.CurrentTerm()
 	// A heartbeat beside raft's main loop can give a candidate a leader. It would then refuse all pre-votes, for ever.
 	state := n.raft.State()
 	follows := state == hraft.Follower || state == hraft.Candidate && id != ""
-	if !follows || last.IsZero() || n.contact.overdue() < 0 || n.trans.deferElection.Load() {
+	if !follows || last.IsZero() || n.contact.overdue() < 0 {
 		return nil
 	}
 	// Another node is a candidate: it may win, perhaps with the vote of this node, which is just being stored. If it lacks
@@ -125,10 +146,13 @@ func (n *Node) replaceSilentLeader(ctx context.Context) error {
 			silent++
 		}
 	}
-	if silent <= len(voters)/2 || n.contact.overdue() < slowdown*n.electionDelay(others) {
+	delay, stands := n.electionDelay(others, len(voters))
+	if silent <= len(voters)/2 || !stands && state == hraft.Follower {
 		return nil
 	}
-	if now, _ := n.Leader(); now != id || n.raft.LastContact() != last {
+	// The turns count from now, not from this node's timeout: that of the first candidate may be seconds longer.
+	sleep.For(ctx, slowdown*delay)
+	if now, _ := n.Leader(); now != id && now != "" || n.raft.LastContact() != last || n.raft.CurrentTerm() != term {
 		return nil
 	}
 	n.log.Info("no contact with the leader: this node stands for election", "leader", id, "for", time.Since(last).Round(time.Millisecond))
@@ -186,26 +210,50 @@ func (n *Node) survey(ctx context.Context, voters []Server, leader string) (answ
 	return answers
 }
 
-// electionDelay is how long this node waits for others to stand for election first: those with a longer log, since they
-// would refuse it their vote, and, with equal logs, those with a lower id.
-func (n *Node) electionDelay(others []statusReply) time.Duration {
-	own, before := n.Stats(), 0
-	for _, o := range others {
-		if o.before(statusReply{n.conf.ID, own}) {
-			before++
-		}
+// electionDelay is how long this node waits for others to stand for election first; stands is false if it leaves the
+// election to them.
+func (n *Node) electionDelay(others []statusReply, voters int) (delay time.Duration, stands bool) {
+	own := statusReply{n.conf.ID, n.Stats()}
+	all := append(slices.Clone(others), own)
+	order := candidates(all, voters)
+	defers := n.trans.deferElection.Load()
+	if len(order) == 0 { // too few have answered to tell who can win
+		order = candidates(all, 0)
+	} else if len(order[0].Unfit) > 0 { // there is no better one to wait for
+		defers = false
 	}
-	return time.Duration(before) * candidateDelay
+	turn := slices.IndexFunc(order, func(s statusReply) bool { return s.ID == own.ID })
+	return time.Duration(max(turn, 0)) * candidateDelay, turn >= 0 && !defers
 }
 
-// before reports whether s stands for election before o. Nodes of older versions do not send the term of their last
-// entry, and go by the ids alone.
-func (s statusReply) before(o statusReply) bool {
-	byID := cmp.Compare(s.ID, o.ID)
-	if s.LastTerm == 0 || o.LastTerm == 0 {
-		return byID < 0
+// candidates returns those of the nodes that can get a majority of so many voters from these nodes, in the order in which
+// they stand for election: those that are fit to lead first, then by the length of their logs, then by id. Any other would
+// be refused for its short log, and in its term it has no vote left for one that can win.
+func candidates(nodes []statusReply, voters int) (order []statusReply) {
+	for _, s := range nodes {
+		votes := 0
+		for _, o := range nodes {
+			if o.compareLog(s) <= 0 {
+				votes++
+			}
+		}
+		if votes > voters/2 {
+			order = append(order, s)
+		}
 	}
-	return cmp.Or(cmp.Compare(o.LastTerm, s.LastTerm), cmp.Compare(o.Last, s.Last), byID) < 0
+	slices.SortFunc(order, func(a, b statusReply) int {
+		return cmp.Or(cmp.Compare(min(len(a.Unfit), 1), min(len(b.Unfit), 1)), b.compareLog(a), cmp.Compare(a.ID, b.ID))
+	})
+	return order
+}
+
+// compareLog is positive if the log of s is more up to date than that of o (Raft paper, section 5.4.1). Nodes of older
+// versions do not send the term of their last entry: their logs count as equal to any.
+func (s statusReply) compareLog(o statusReply) int {
+	if s.LastTerm == 0 || o.LastTerm == 0 {
+		return 0
+	}
+	return cmp.Or(cmp.Compare(s.LastTerm, o.LastTerm), cmp.Compare(s.Last, o.Last))
 }
 
 // gone reports whether no process listens at addr any more.

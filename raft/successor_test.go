@@ -3,6 +3,7 @@ package raft
 import (
 	"context"
 	"net"
+	"slices"
 	"testing"
 )
 
@@ -65,22 +66,37 @@ func TestABrokenConnectionIsNoticed(t *testing.T) {
 	}
 }
 
-// Of two voters exactly one is the first candidate: the one with the longer log, since the other would be refused, else
-// the one with the lower id.
-func TestFirstCandidate(t *testing.T) {
-	at := func(id string, term, last uint64) statusReply {
-		return statusReply{id, Stats{LastTerm: term, Last: last}}
+// Whichever of them asks, the voters find the same order, and nobody is in it who would be refused.
+func TestOrderOfCandidates(t *testing.T) {
+	at := func(id string, term, last uint64, unfit ...string) statusReply {
+		return statusReply{id, Stats{LastTerm: term, Last: last, Unfit: unfit}}
 	}
-	for name, pair := range map[string][2]statusReply{ // the first of each pair is the first candidate
-		"the longer log":             {at("b", 3, 10), at("a", 3, 9)},
-		"the later term":             {at("b", 3, 8), at("a", 2, 9)},
-		"the lower id":               {at("a", 3, 9), at("b", 3, 9)},
-		"old version, lower id":      {at("a", 0, 8), at("b", 3, 9)}, // it compares ids only, so the other one must, too
-		"new version, lower id":      {at("a", 3, 8), at("b", 0, 9)},
-		"two old versions, lower id": {at("a", 0, 8), at("b", 0, 9)},
+	for name, c := range map[string]struct {
+		voters int
+		nodes  []statusReply
+		want   string
+	}{
+		"the longer log":          {3, []statusReply{at("b", 3, 10), at("a", 3, 9)}, "b"},
+		"the later term":          {3, []statusReply{at("b", 3, 8), at("a", 2, 9)}, "b"},
+		"the lower id":            {3, []statusReply{at("a", 3, 9), at("b", 3, 9)}, "ab"},
+		"old version, lower id":   {3, []statusReply{at("a", 0, 8), at("b", 3, 9)}, "ab"}, // it compares ids only, so the other one must, too
+		"new version, lower id":   {3, []statusReply{at("a", 3, 8), at("b", 0, 9)}, "ab"},
+		"two old versions":        {3, []statusReply{at("a", 0, 8), at("b", 0, 9)}, "ab"},
+		"the fit one":             {3, []statusReply{at("a", 3, 9, unfitSlow), at("b", 3, 9)}, "ba"},
+		"only the unfit can win":  {3, []statusReply{at("a", 3, 10, unfitSlow), at("b", 3, 9)}, "a"},
+		"a short log is enough":   {5, []statusReply{at("a", 3, 8), at("b", 3, 9), at("c", 3, 9), at("d", 3, 10)}, "dbc"},
+		"fit before a longer log": {5, []statusReply{at("a", 3, 9), at("b", 3, 9), at("c", 3, 9), at("d", 3, 10, unfitFull)}, "abcd"},
+		"no majority":             {5, []statusReply{at("a", 3, 9), at("b", 3, 9)}, ""},
 	} {
-		if !pair[0].before(pair[1]) || pair[1].before(pair[0]) {
-			t.Errorf("%s is not the first candidate", name)
+		for range 2 {
+			got := ""
+			for _, s := range candidates(c.nodes, c.voters) {
+				got += s.ID
+			}
+			if got != c.want {
+				t.Errorf("%s: the candidates are %q, want %q", name, got, c.want)
+			}
+			slices.Reverse(c.nodes)
 		}
 	}
 }
