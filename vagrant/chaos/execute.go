@@ -72,6 +72,10 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
+		leader := ""
+		if e.step.Yields {
+			leader = ownLeader(ctx, r.masters(""))
+		}
 		at := time.Now()
 		a, err := r.retryStep(ctx, e.step)
 		if ctx.Err() != nil {
@@ -91,7 +95,7 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 			}
 			if e.step.Yields {
 				old = a.Machines[0]
-				group.Go(func() { handovers <- r.watchHandover(ctx, a) })
+				group.Go(func() { handovers <- r.watchHandover(ctx, a, leader) })
 			}
 			if e.step.Shown {
 				group.Go(func() { r.shown(ctx, e.step.Do, a) })

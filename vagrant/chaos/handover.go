@@ -27,6 +27,8 @@ type Handover struct {
 	From  string        `json:"from"`     // machine
 	Moved time.Duration `json:"moved_ns"` // from the fault to another leader; 0: there was none
 	Gap   time.Duration `json:"gap_ns"`   // the longest time between two acknowledged writes through one of the other masters
+
+	leader string // the master that said of itself that it leads, just before the fault
 }
 
 // observe writes through each of the other masters and polls them for a new leader, until ctx ends.
@@ -72,8 +74,32 @@ func (h *Handover) observe(ctx context.Context, others []*node) {
 }
 
 // led says whether the machine was the leader when its disk fault began: the leader
-// may have changed just before.
-func (h *Handover) led() bool { return h.Moved == 0 || h.Moved > probeEvery }
+// may have changed just before. A successor at the first probe does not prove that, since
+// an election takes no longer.
+func (h *Handover) led() bool { return h.leader == h.From || h.Moved == 0 || h.Moved > probeEvery }
+
+// ownLeader returns the first of the masters that says of itself that it leads, "" if none does.
+func ownLeader(ctx context.Context, masters []*node) string {
+	for _, n := range masters {
+		try, cancel := context.WithTimeout(ctx, probeTime)
+		st, err := n.status(try)
+		cancel()
+		if err == nil && st.Leader == n.name {
+			return n.name
+		}
+	}
+	return ""
+}
+
+// masters returns the masters of the lab but one.
+func (r *run) masters(but string) (masters []*node) {
+	for _, n := range r.load.nodes {
+		if m, _ := r.cluster.Machine(n.name); m.Role == vagrant.RoleMaster && n.name != but {
+			masters = append(masters, n)
+		}
+	}
+	return masters
+}
 
 func (h *Handover) verify(results *results) {
 	results.check(handoverRule, 1)
@@ -90,18 +116,11 @@ func (h *Handover) verify(results *results) {
 
 // watchHandover observes the handover of a leader with a faulty disk, until the fault
 // ends.
-func (r *run) watchHandover(ctx context.Context, a Active) Handover {
-	h := Handover{From: a.Machines[0]}
-	var others []*node
-	for _, n := range r.load.nodes {
-		m, _ := r.cluster.Machine(n.name)
-		if m.Role == vagrant.RoleMaster && n.name != h.From {
-			others = append(others, n)
-		}
-	}
+func (r *run) watchHandover(ctx context.Context, a Active, leader string) Handover {
+	h := Handover{From: a.Machines[0], leader: leader}
 	ctx, cancel := context.WithDeadline(ctx, a.Until)
 	defer cancel()
-	h.observe(ctx, others)
+	h.observe(ctx, r.masters(h.From))
 	return h
 }
 

@@ -86,3 +86,17 @@ func TestOldLeaders(t *testing.T) {
 		}
 	}
 }
+
+func TestAHandoverBeforeTheFirstProbeCounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
+		defer cancel()
+		client := &http.Client{Transport: fakeMaster{born: time.Now(), moves: time.Millisecond}}
+		masters := []*node{{"mm2", client}, {"mm1", client}}
+		h := Handover{From: "mm1", leader: ownLeader(ctx, masters)}
+		time.Sleep(time.Millisecond)
+		if h.observe(ctx, masters[:1]); !h.led() {
+			t.Errorf("%+v does not count", h)
+		}
+	})
+}
