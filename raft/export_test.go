@@ -54,5 +54,8 @@ func Strain(n *Node, late time.Duration) {
 	n.contact.gaps = []gap{g, g}
 }
 
+// Defers reports whether a node lets others stand for election first.
+func Defers(n *Node) bool { return n.trans.deferElection.Load() }
+
 // Watch wraps a log store as a node does.
 func Watch(store hraft.LogStore) hraft.LogStore { return &diskLog{LogStore: store} }

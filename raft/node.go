@@ -261,6 +261,7 @@ type Stats struct {
 	Snapshot     uint64        `json:"snapshot"`
 	LastContact  time.Duration `json:"last_contact_ns"` // since the leader's last message, 0 on the leader, -1 if there was none
 	LeaderSilent bool          `json:"deaf,omitempty"`  // no contact with the leader for the contact timeout, or nearly; not sent by older versions
+	Stood        uint64        `json:"stood,omitempty"` // last term in which this process voted for itself; not sent by older versions
 	LastWrite    time.Duration `json:"last_write_ns"`   // how long the last durable write took
 	WriteStuck   time.Duration `json:"write_stuck_ns"`  // age of the write in progress
 	DiskError    string        `json:"disk_error,omitempty"`
@@ -277,6 +278,7 @@ func (n *Node) Stats() Stats {
 		Applied: n.replica.Applied(), Snapshot: num("last_snapshot_index"),
 		LastWrite: time.Duration(n.disk.watch.last.Load()), Pending: n.pending.len(), LastContact: -1, Unfit: n.fitness.list(),
 		LeaderSilent: n.contact.overdue() > -contactTimeout/4, // two followers get the last heartbeat at different times
+		Stood:        n.trans.own.term.Load(),
 	}
 	if n.IsLeader() {
 		s.LastContact = 0

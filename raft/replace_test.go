@@ -46,6 +46,7 @@ func newUneven(t *testing.T) *uneven {
 			u.behind, u.ahead = u.ahead, m
 		}
 	}
+	raft.Strain(u.old.Node, time.Minute) // it keeps its lease on a busy machine, too
 	u.cutBehind.Store(true)
 	rafttest.Put(t, u.old.Node, "not on all")
 	return u
@@ -59,9 +60,12 @@ func TestAnEndedLeaderIsReplacedInOneElection(t *testing.T) {
 		"its process is gone": func(_ *testing.T, u *uneven) { u.old.Stop(false) },
 		"it cannot write its log": func(t *testing.T, u *uneven) {
 			u.disks[u.old].Fill(rafttest.NoSpace)
-			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-			defer cancel()
-			_, _, _ = u.old.Node.Propose(ctx, []byte("refused")) // the outcome is unknown
+			rafttest.Eventually(t, "failed write", func() bool {
+				ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+				defer cancel()
+				_, _, _ = u.old.Node.Propose(ctx, []byte("refused")) // the outcome is unknown
+				return !u.old.Node.IsLeader()
+			})
 		},
 	} {
 		for _, unfit := range []bool{false, true} {
@@ -69,7 +73,9 @@ func TestAnEndedLeaderIsReplacedInOneElection(t *testing.T) {
 				t.Parallel()
 				u := newUneven(t)
 				raft.Strain(u.ahead.Node, time.Minute)
+				raft.Strain(u.behind.Node, 2*time.Second)
 				u.ahead.Node.Unfit("its disk was slow", unfit)
+				rafttest.Eventually(t, "known fitness", func() bool { return raft.Defers(u.ahead.Node) == unfit })
 				term := raft.Term(u.old.Node)
 				end(t, u)
 				rafttest.Eventually(t, "next term", func() bool { return raft.Term(u.ahead.Node) > term })
@@ -96,4 +102,13 @@ func TestASilentLeaderIsReplacedInOneElection(t *testing.T) {
 	if got := raft.Term(next.Node); got != term+1 {
 		t.Errorf("%d elections", got-term)
 	}
+}
+
+// The only follower that can win asks for pre-votes long before the other one gives up on the leader.
+func TestAnEarlyCandidateReplacesASilentLeader(t *testing.T) {
+	t.Parallel()
+	u := newUneven(t)
+	raft.Strain(u.behind.Node, 800*time.Millisecond)
+	u.cutAll.Store(true)
+	rafttest.Put(t, anotherLeads(t, u.Cluster, u.old).Node, "again")
 }

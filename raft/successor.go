@@ -87,20 +87,19 @@ func (n *Node) replaceEndedLeader(ctx context.Context) error {
 	if addr == "" || id == n.conf.ID || !ended() {
 		return nil
 	}
-	n.contact.endTerm(term)
 	voters, err := n.voters()
 	if err != nil || voters == nil {
 		return err
 	}
 	others := n.survey(ctx, voters, id)
-	if slices.ContainsFunc(others, func(o statusReply) bool { return o.Term > term }) {
-		return nil // an election has begun
-	}
-	delay, stands := n.electionDelay(others, len(voters))
-	if !stands {
+	if slices.ContainsFunc(others, func(o statusReply) bool { return o.Term >= term && o.State == hraft.Leader.String() }) {
 		return nil
 	}
-	sleep.For(ctx, delay)
+	n.contact.endTerm(term)
+	delay, stands := n.electionDelay(others, len(voters))
+	if !stands || latestTerm(others) > term || !n.awaitTurn(ctx, delay, voters, id, term) {
+		return nil
+	}
 	if now, _ := n.Leader(); now != id || delay > 0 && !ended() {
 		return nil
 	}
@@ -109,12 +108,13 @@ func (n *Node) replaceEndedLeader(ctx context.Context) error {
 }
 
 // resigned reports whether the leader of a term says that it has stepped down without a successor, as raft does when it
-// cannot write its log.
+// cannot write its log. A late heartbeat can make this node take the previous leader for that of the term: that one
+// has not stood in it.
 func (n *Node) resigned(ctx context.Context, id, addr string, term uint64) bool {
 	ctx, cancel := context.WithTimeout(ctx, n.contact.slowdown()*surveyTimeout)
 	defer cancel()
 	st, err := n.rpc.status(ctx, n.locate(id, addr))
-	return err == nil && st.ID == id && st.Term == term && st.State != hraft.Leader.String()
+	return err == nil && st.ID == id && st.Term == term && st.Stood == term && st.State != hraft.Leader.String()
 }
 
 // replaceSilentLeader stands for election, in its turn, when most voters have no contact with the leader. A node that is
@@ -151,7 +151,9 @@ func (n *Node) replaceSilentLeader(ctx context.Context) error {
 		return nil
 	}
 	// The turns count from now, not from this node's timeout: that of the first candidate may be seconds longer.
-	sleep.For(ctx, slowdown*delay)
+	if !n.awaitTurn(ctx, slowdown*delay, voters, id, max(term, latestTerm(others))) {
+		return nil
+	}
 	if now, _ := n.Leader(); now != id && now != "" || n.raft.LastContact() != last || n.raft.CurrentTerm() != term {
 		return nil
 	}
@@ -210,20 +212,38 @@ func (n *Node) survey(ctx context.Context, voters []Server, leader string) (answ
 	return answers
 }
 
+// awaitTurn waits for delay, and reports whether nobody has begun an election after term meanwhile. It asks the others:
+// the term of this node rises only when it is stored.
+func (n *Node) awaitTurn(ctx context.Context, delay time.Duration, voters []Server, leader string, term uint64) bool {
+	return delay == 0 || sleep.For(ctx, delay) == nil && latestTerm(n.survey(ctx, voters, leader)) <= term
+}
+
+func latestTerm(nodes []statusReply) (term uint64) {
+	for _, s := range nodes {
+		term = max(term, s.Term)
+	}
+	return term
+}
+
 // electionDelay is how long this node waits for others to stand for election first; stands is false if it leaves the
 // election to them.
 func (n *Node) electionDelay(others []statusReply, voters int) (delay time.Duration, stands bool) {
-	own := statusReply{n.conf.ID, n.Stats()}
-	all := append(slices.Clone(others), own)
+	all := append(slices.Clone(others), statusReply{n.conf.ID, n.Stats()})
 	order := candidates(all, voters)
-	defers := n.trans.deferElection.Load()
-	if len(order) == 0 { // too few have answered to tell who can win
-		order = candidates(all, 0)
+	stands = !n.trans.deferElection.Load()
+	if len(order) == 0 { // too few have answered to tell who can win: one of the rest may stand first
+		order, delay = candidates(all, 0), candidateDelay
 	} else if len(order[0].Unfit) > 0 { // there is no better one to wait for
-		defers = false
+		stands = true
 	}
-	turn := slices.IndexFunc(order, func(s statusReply) bool { return s.ID == own.ID })
-	return time.Duration(max(turn, 0)) * candidateDelay, turn >= 0 && !defers
+	turn := slices.IndexFunc(order, func(s statusReply) bool { return s.ID == n.conf.ID })
+	if turn < 0 {
+		// This node cannot win. But those that ask for pre-votes already do nothing else, and get none from a node that
+		// knows a leader: the next term makes them followers, which stand in their turn.
+		turn = len(order)
+		stands = stands && !slices.ContainsFunc(order, func(s statusReply) bool { return s.State == hraft.Follower.String() })
+	}
+	return delay + time.Duration(turn)*candidateDelay, stands
 }
 
 // candidates returns those of the nodes that can get a majority of so many voters from these nodes, in the order in which
