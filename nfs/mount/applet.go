@@ -129,7 +129,7 @@ func unmountOnTerm(target string, log *slog.Logger) {
 }
 
 func (s Spec) options() *fuse.MountOptions {
-	o := &fuse.MountOptions{
+	return &fuse.MountOptions{
 		FsName: s.Volume,
 		Name:   strings.TrimPrefix(fuseType, "fuse."), MaxWrite: proto.MaxIO, MaxBackground: 32,
 		EnableLocks: true, DisableXAttrs: true, DisableReadDirPlus: true,
@@ -137,10 +137,6 @@ func (s Spec) options() *fuse.MountOptions {
 		DirectMountFlags:         unix.MS_NOSUID | unix.MS_NODEV,
 		ExtraCapabilities:        fuse.CAP_DIRECT_IO_ALLOW_MMAP,
 	}
-	if s.ReadOnly {
-		o.DirectMountFlags |= unix.MS_RDONLY
-	}
-	return o
 }
 
 // refusedTimeout is how long a refusal may be temporary, because the volume is just being created

@@ -269,11 +269,7 @@ func (s Spec) kernelOwner() (string, error) {
 }
 
 func mountKernel(s Spec) error {
-	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV)
-	if s.ReadOnly {
-		flags |= unix.MS_RDONLY
-	}
-	err := unix.Mount(s.Volume+":/", s.Target, "nfs4", flags, kernelOptions(kernelHost, kernelPort))
+	err := unix.Mount(s.Volume+":/", s.Target, "nfs4", unix.MS_NOSUID|unix.MS_NODEV, kernelOptions(kernelHost, kernelPort))
 	if err == unix.ENODEV || err == unix.EPROTONOSUPPORT {
 		return fmt.Errorf("%w: %w", errNoKernelClient, err)
 	}

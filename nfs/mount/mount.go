@@ -46,7 +46,6 @@ type Spec struct {
 	// over each other's locks.
 	ClientID string `json:"client_id"`
 	StateDir string `json:"state_dir"` // contains one state file and log per mount
-	ReadOnly bool   `json:"read_only,omitempty"`
 }
 
 // Kinds of mounts.
