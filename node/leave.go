@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"appliance/lb/vip"
 	"appliance/node/config"
 	"appliance/node/volumes"
 	"appliance/raft/durable"
@@ -41,6 +42,9 @@ func Leave(data, run string) error {
 		if err := network.RemoveHostPortFilter(); err != nil {
 			return err
 		}
+	}
+	if err := vip.RemoveFilter(); err != nil {
+		return err
 	}
 	if err := network.RemoveDockerSlice(); err != nil {
 		return err

@@ -26,6 +26,21 @@ type filter struct {
 	applied func()
 }
 
+// RemoveFilter removes the packet filter that a process has left on this machine when it was killed. No Instance may run.
+func RemoveFilter() error {
+	var c nftables.Conn
+	tables, _ := c.ListTables() // a kernel without nftables has none
+	for _, t := range tables {
+		if t.Name == filterTable {
+			c.DelTable(t)
+		}
+	}
+	if err := c.Flush(); err != nil {
+		return fmt.Errorf("remove the table %s of nftables: %w", filterTable, err)
+	}
+	return nil
+}
+
 // apply replaces the filter in force. Under load the kernel may take a second for that.
 func (f filter) apply(link netlink.Link, addrs []netip.Prefix) error {
 	if f.applied != nil {

@@ -256,6 +256,27 @@ func TestStoppedNodeHasNoFilter(t *testing.T) {
 	}
 }
 
+func TestFilterOfAKilledNodeIsRemoved(t *testing.T) {
+	for _, vip := range []string{vip4, vip6} {
+		t.Run(vip, func(t *testing.T) {
+			l := newLink(t, "a", "b")
+			a, b := l.hosts["a"], l.hosts["b"]
+			a.node(wireConfig{Priority: 200, Addr: vip})
+			b.node(wireConfig{Priority: 100, Addr: vip})
+			wait(t, "a packet filter", 20*time.Second, b.filters)
+			b.signal(syscall.SIGKILL)
+			_ = b.cmd.Wait() // killed
+			// The second time there is none.
+			leave := b.enter()
+			first, second := RemoveFilter(), RemoveFilter()
+			leave()
+			if first != nil || second != nil || b.filters() {
+				t.Errorf("errors %v, %v; the packet filter is left: %v", first, second, b.filters())
+			}
+		})
+	}
+}
+
 // filters reports whether the host has a packet filter of ours.
 func (h *host) filters() bool {
 	h.l.t.Helper()

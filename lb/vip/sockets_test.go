@@ -13,18 +13,31 @@ import (
 	"github.com/vishvananda/netns"
 )
 
+// enter moves this goroutine into the network of the host, until it calls leave.
+func (h *host) enter() (leave func()) {
+	h.l.t.Helper()
+	runtime.LockOSThread()
+	home, err := netns.Get()
+	there, err2 := netns.GetFromName(h.ns)
+	leave = func() {
+		netns.Set(home)
+		home.Close()
+		there.Close()
+		runtime.UnlockOSThread() // with the thread would end the processes that it has started
+	}
+	if err := errors.Join(err, err2, netns.Set(there)); err != nil {
+		leave()
+		h.l.t.Fatal(err)
+	}
+	return leave
+}
+
 // dialFrom connects from a port of the host to an address. It waits while an earlier connection has the port.
 func (h *host) dialFrom(port int, vip string) (c net.Conn) {
 	t := h.l.t
 	t.Helper()
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread() // with the thread would end the processes that it has started
-	home, err := netns.Get()
-	there, err2 := netns.GetFromName(h.ns)
-	if err := errors.Join(err, err2, netns.Set(there)); err != nil {
-		t.Fatal(err)
-	}
-	defer func() { netns.Set(home); home.Close(); there.Close() }()
+	defer h.enter()()
+	var err error
 	wait(t, "a connection", 10*time.Second, func() bool {
 		d := net.Dialer{LocalAddr: &net.TCPAddr{Port: port}, Timeout: 5 * time.Second}
 		c, err = d.Dial("tcp", netip.AddrPortFrom(netip.MustParsePrefix(vip).Addr(), 80).String())
