@@ -12,14 +12,16 @@ const (
 	pipeSize = 1 << 20
 	// slowSize is how much it gets for a receiver that has not just taken as much without waiting.
 	slowSize = 256 << 10
-	// packetSize is the most that TCP hands to Ethernet at once: 45 segments. See Socket.spaced.
+	// packetSize is the most that TCP hands to Ethernet at once: 45 segments.
 	packetSize = 45 * 1448
+	// roundSize is what a socket gets in one round, see Socket.spaced. Less needs more calls, and more needs more timers.
+	roundSize = 2 * packetSize
 )
 
 // A Pipe moves data from one socket to another within the kernel.
 type Pipe struct {
 	r, w, in int
-	spaced   bool // what is in it leaves packet by packet
+	spaced   bool // what is in it leaves in pieces of roundSize
 }
 
 // NewPipe makes a pipe, which Close releases.
@@ -71,7 +73,7 @@ func (p *Pipe) Write(s *Socket) error {
 				s.Again()
 				return ErrWait
 			}
-			size = min(size, packetSize)
+			size = min(size, roundSize)
 		}
 		n, err := splice(p.r, s.fd, size)
 		if err != 0 {
@@ -86,7 +88,7 @@ func (p *Pipe) Write(s *Socket) error {
 	return nil
 }
 
-// spaced reports whether it is cheaper to write one packet in each round of the loop than all at once.
+// spaced reports whether it is cheaper to write two packets in each round of the loop than all at once.
 //
 // With BBR the kernel starts a timer for each packet that waits behind another, which on a virtual
 // machine costs more than the packet. The work for other sockets is a pause that needs no timer.

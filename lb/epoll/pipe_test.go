@@ -110,7 +110,7 @@ func (r *relay) Ready() {
 }
 
 // The loop comes back to a socket with BBR without an event of the kernel, until it has written all.
-func TestSocketsWithBBRGetOnePacketInARound(t *testing.T) {
+func TestSocketsWithBBRGetTwoPacketsInARound(t *testing.T) {
 	for congestion, spaced := range map[string]bool{"bbr": true, "cubic": false} {
 		t.Run(congestion, func(t *testing.T) {
 			p, err := NewPipe()
@@ -141,7 +141,7 @@ func TestSocketsWithBBRGetOnePacketInARound(t *testing.T) {
 			}
 			most := make(chan int)
 			l.Do(func() { most <- slices.Max(slices.Collect(maps.Values(r.written))) })
-			if n := <-most; spaced != (n <= packetSize) {
+			if n := <-most; spaced != (n <= 2*packetSize) {
 				t.Errorf("up to %d bytes in a round", n)
 			}
 		})
