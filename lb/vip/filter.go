@@ -27,6 +27,7 @@ type filter struct {
 }
 
 // RemoveFilter removes the packet filter that a process has left on this machine when it was killed. No Instance may run.
+// If there is none, it does nothing; it fails if the kernel refuses the removal.
 func RemoveFilter() error {
 	var c nftables.Conn
 	tables, _ := c.ListTables() // a kernel without nftables has none

@@ -240,13 +240,21 @@ func TestFilterOfThePreviousProcessStaysUntilAllHaveReported(t *testing.T) {
 	}
 }
 
-// A node that was stopped leaves no packet filter behind.
-func TestStoppedNodeHasNoFilter(t *testing.T) {
+// filteringBackup starts a holder of the address and a backup, which it returns when that has a packet filter.
+func filteringBackup(t *testing.T, vip string) *host {
+	t.Helper()
 	l := newLink(t, "a", "b")
 	a, b := l.hosts["a"], l.hosts["b"]
-	a.node(wireConfig{Priority: 200, Addr: vip4})
-	b.node(wireConfig{Priority: 100, Addr: vip4})
+	a.node(wireConfig{Priority: 200, Addr: vip})
+	wait(t, "first election", 5*time.Second, func() bool { return a.holds(vip) })
+	b.node(wireConfig{Priority: 100, Addr: vip})
 	wait(t, "a packet filter", 20*time.Second, b.filters)
+	return b
+}
+
+// A node that was stopped leaves no packet filter behind.
+func TestStoppedNodeHasNoFilter(t *testing.T) {
+	b := filteringBackup(t, vip4)
 	b.signal(syscall.SIGTERM)
 	if err := b.cmd.Wait(); err != nil {
 		t.Error(err)
@@ -259,11 +267,7 @@ func TestStoppedNodeHasNoFilter(t *testing.T) {
 func TestFilterOfAKilledNodeIsRemoved(t *testing.T) {
 	for _, vip := range []string{vip4, vip6} {
 		t.Run(vip, func(t *testing.T) {
-			l := newLink(t, "a", "b")
-			a, b := l.hosts["a"], l.hosts["b"]
-			a.node(wireConfig{Priority: 200, Addr: vip})
-			b.node(wireConfig{Priority: 100, Addr: vip})
-			wait(t, "a packet filter", 20*time.Second, b.filters)
+			b := filteringBackup(t, vip)
 			b.signal(syscall.SIGKILL)
 			_ = b.cmd.Wait() // killed
 			// The second time there is none.
@@ -292,13 +296,7 @@ func (h *host) filters() bool {
 func TestContainersOfABackupReachTheHolder(t *testing.T) {
 	for _, vip := range []string{vip4, vip6} {
 		t.Run(vip, func(t *testing.T) {
-			l := newLink(t, "a", "b")
-			a, b := l.hosts["a"], l.hosts["b"]
-			a.node(wireConfig{Priority: 200, Addr: vip})
-			wait(t, "first election", 5*time.Second, func() bool { return a.holds(vip) })
-			b.node(wireConfig{Priority: 100, Addr: vip})
-			wait(t, "a packet filter", 20*time.Second, b.filters)
-			v := b.container().visits(vip)
+			v := filteringBackup(t, vip).container().visits(vip)
 			wait(t, "visits", 20*time.Second, func() bool { return v.ended.Load() >= 5 })
 			noneCut(t, v)
 		})

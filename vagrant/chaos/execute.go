@@ -74,7 +74,7 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		}
 		leader := ""
 		if e.step.Yields {
-			leader = ownLeader(ctx, r.masters(""))
+			leader = r.currentLeader(ctx)
 		}
 		at := time.Now()
 		a, err := r.retryStep(ctx, e.step)

@@ -78,29 +78,6 @@ func (h *Handover) observe(ctx context.Context, others []*node) {
 // an election takes no longer.
 func (h *Handover) led() bool { return h.leader == h.From || h.Moved == 0 || h.Moved > probeEvery }
 
-// ownLeader returns the first of the masters that says of itself that it leads, "" if none does.
-func ownLeader(ctx context.Context, masters []*node) string {
-	for _, n := range masters {
-		try, cancel := context.WithTimeout(ctx, probeTime)
-		st, err := n.status(try)
-		cancel()
-		if err == nil && st.Leader == n.name {
-			return n.name
-		}
-	}
-	return ""
-}
-
-// masters returns the masters of the lab but one.
-func (r *run) masters(but string) (masters []*node) {
-	for _, n := range r.load.nodes {
-		if m, _ := r.cluster.Machine(n.name); m.Role == vagrant.RoleMaster && n.name != but {
-			masters = append(masters, n)
-		}
-	}
-	return masters
-}
-
 func (h *Handover) verify(results *results) {
 	results.check(handoverRule, 1)
 	switch {
@@ -115,12 +92,19 @@ func (h *Handover) verify(results *results) {
 }
 
 // watchHandover observes the handover of a leader with a faulty disk, until the fault
-// ends.
+// ends. leader is the result of currentLeader just before the fault.
 func (r *run) watchHandover(ctx context.Context, a Active, leader string) Handover {
 	h := Handover{From: a.Machines[0], leader: leader}
+	var others []*node
+	for _, n := range r.load.nodes {
+		m, _ := r.cluster.Machine(n.name)
+		if m.Role == vagrant.RoleMaster && n.name != h.From {
+			others = append(others, n)
+		}
+	}
 	ctx, cancel := context.WithDeadline(ctx, a.Until)
 	defer cancel()
-	h.observe(ctx, r.masters(h.From))
+	h.observe(ctx, others)
 	return h
 }
 

@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"appliance/vagrant"
+
 	"appliance/node/api"
 )
 
@@ -89,13 +91,14 @@ func TestOldLeaders(t *testing.T) {
 
 func TestAHandoverBeforeTheFirstProbeCounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
-		defer cancel()
 		client := &http.Client{Transport: fakeMaster{born: time.Now(), moves: time.Millisecond}}
-		masters := []*node{{"mm2", client}, {"mm1", client}}
-		h := Handover{From: "mm1", leader: ownLeader(ctx, masters)}
+		r := &run{load: &load{nodes: []*node{{"mm2", client}, {"mm1", client}}}}
+		r.cluster.Machines = []vagrant.Machine{{Name: "mm2", Role: vagrant.RoleMaster}, {Name: "mm1", Role: vagrant.RoleMaster}}
+		leader := r.currentLeader(t.Context())
 		time.Sleep(time.Millisecond)
-		if h.observe(ctx, masters[:1]); !h.led() {
+		var a Active
+		a.Machines, a.Until = []string{"mm1"}, time.Now().Add(8*time.Second)
+		if h := r.watchHandover(t.Context(), a, leader); h.Moved == 0 || !h.led() {
 			t.Errorf("%+v does not count", h)
 		}
 	})
