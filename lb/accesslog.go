@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net/http"
 	"strconv"
 	"strings"
 	"sync"
@@ -46,14 +47,19 @@ const (
 // An AccessLog writes JSON lines without delaying requests: when the writer
 // cannot keep up, lines are dropped, and a line says how many.
 type AccessLog struct {
-	node  string
-	wake  chan struct{} // has an element when the first line is queued
-	full  chan struct{} // and when accessBatch are
-	mu    sync.Mutex
-	queue []Access // not yet written; guarded by mu, like the next two
-	drop  uint64   // lines since the last write that found the queue full
-	// routes has the requests by the class of their status.
-	routes map[routeKey]*[6]uint64
+	node   string
+	wake   chan struct{} // has an element when the first line is queued
+	full   chan struct{} // and when accessBatch are
+	mu     sync.Mutex
+	queue  []Access // not yet written; guarded by mu, like the next two
+	drop   uint64   // lines since the last write that found the queue full
+	routes map[routeKey]*routeCount
+}
+
+// routeCount sums up the requests of a route and a release.
+type routeCount struct {
+	status [6]uint64 // by class
+	took   durations
 }
 
 type routeKey struct{ route, release string }
@@ -71,18 +77,23 @@ func (l *AccessLog) count(a *Access) {
 
 func (l *AccessLog) countLocked(a *Access) {
 	k := routeKey{a.Route, a.Release}
-	if l.routes[k] == nil && len(l.routes) >= maxRoutes {
-		clear(l.routes)
+	c := l.routes[k]
+	if c == nil {
+		if len(l.routes) >= maxRoutes {
+			clear(l.routes)
+		}
+		c = new(routeCount)
+		l.routes[k] = c
 	}
-	if l.routes[k] == nil {
-		l.routes[k] = new([6]uint64)
+	c.status[min(max(a.Status/100, 0), 5)]++
+	if a.Status != http.StatusSwitchingProtocols { // that lasts as long as its connection
+		c.took.add(a.Duration, 1)
 	}
-	l.routes[k][min(max(a.Status/100, 0), 5)]++
 }
 
 // NewAccessLog makes a log whose lines name the node; nothing is written until Run.
 func NewAccessLog(node string) *AccessLog {
-	return &AccessLog{node: node, wake: make(chan struct{}, 1), full: make(chan struct{}, 1), routes: map[routeKey]*[6]uint64{}}
+	return &AccessLog{node: node, wake: make(chan struct{}, 1), full: make(chan struct{}, 1), routes: map[routeKey]*routeCount{}}
 }
 
 // maxLogged limits each text of a visitor in a line, in bytes: a few long ones would displace all others.

@@ -10,25 +10,59 @@ import (
 )
 
 // steps are the upper limits of the latencies that metrics count.
-var steps = []time.Duration{5 * time.Millisecond, 10 * time.Millisecond, 25 * time.Millisecond, 50 * time.Millisecond, 100 * time.Millisecond,
+var steps = [...]time.Duration{5 * time.Millisecond, 10 * time.Millisecond, 25 * time.Millisecond, 50 * time.Millisecond, 100 * time.Millisecond,
 	250 * time.Millisecond, 500 * time.Millisecond, time.Second, 2500 * time.Millisecond, 5 * time.Second, 10 * time.Second}
 
-// WriteMetrics writes the requests of each route in the text format of Prometheus. Requests whose lines
-// were dropped are missing.
+// durations is a histogram as Prometheus has them.
+type durations struct {
+	counts  [len(steps) + 1]uint64 // above the step before; the last one has no limit
+	seconds float64
+}
+
+func (h *durations) add(d time.Duration, n uint64) {
+	i, _ := slices.BinarySearch(steps[:], d)
+	h.counts[i] += n
+	h.seconds += d.Seconds() * float64(n)
+}
+
+func (h *durations) write(b *bufio.Writer, name, labels string) {
+	var total uint64
+	for i, step := range steps {
+		total += h.counts[i]
+		fmt.Fprintf(b, "%s_bucket{%s,le=\"%g\"} %d\n", name, labels, step.Seconds(), total)
+	}
+	total += h.counts[len(steps)]
+	fmt.Fprintf(b, "%[1]s_bucket{%[2]s,le=\"+Inf\"} %[3]d\n%[1]s_sum{%[2]s} %[4]g\n%[1]s_count{%[2]s} %[3]d\n", name, labels, total, h.seconds)
+}
+
+func writeClasses(b *bufio.Writer, name, labels string, status [6]uint64) {
+	for class, n := range status {
+		fmt.Fprintf(b, "%s{%s,code=\"%dxx\"} %d\n", name, labels, class, n)
+	}
+}
+
+func beginFamily(b *bufio.Writer, name, kind, help string) {
+	fmt.Fprintf(b, "# HELP %s %s\n# TYPE %s %s\n", name, help, name, kind)
+}
+
+// WriteMetrics writes the requests of each route in the text format of Prometheus.
 func (l *AccessLog) WriteMetrics(w io.Writer) error {
-	const name = "appliance_ingress_route_requests_total"
-	b := bufio.NewWriter(w) // keeps the first error for Flush
-	fmt.Fprintf(b, "# HELP %s Requests by route, release and the class of their status; 0xx had no response.\n# TYPE %s counter\n", name, name)
+	const requests, seconds = "appliance_ingress_route_requests_total", "appliance_ingress_route_duration_seconds"
 	l.mu.Lock()
-	routes := make(map[routeKey][6]uint64, len(l.routes)) // a slow reader must not stop the log
-	for k, classes := range l.routes {
-		routes[k] = *classes
+	routes := make(map[routeKey]routeCount, len(l.routes)) // a slow reader must not stop the log
+	for k, c := range l.routes {
+		routes[k] = *c
 	}
 	l.mu.Unlock()
-	for k, classes := range routes {
-		for class, n := range classes {
-			fmt.Fprintf(b, "%s{route=%q,release=%q,code=\"%dxx\"} %d\n", name, k.route, k.release, class, n)
-		}
+	labels := func(k routeKey) string { return fmt.Sprintf("route=%q,release=%q", k.route, k.release) }
+	b := bufio.NewWriter(w) // keeps the first error for Flush
+	beginFamily(b, requests, "counter", "Requests by route, release and the class of their status; 0xx had no response.")
+	for k, c := range routes {
+		writeClasses(b, requests, labels(k), c.status)
+	}
+	beginFamily(b, seconds, "histogram", "Time to the end of the response, without upgraded connections.")
+	for k, c := range routes {
+		c.took.write(b, seconds, labels(k))
 	}
 	return b.Flush()
 }
@@ -38,7 +72,7 @@ func (l *AccessLog) WriteMetrics(w io.Writer) error {
 func (c Counts) WriteMetrics(w io.Writer) error {
 	b := bufio.NewWriter(w) // keeps the first error for Flush
 	family := func(name, kind, help string, each func(labels string, n Count)) {
-		fmt.Fprintf(b, "# HELP %s %s\n# TYPE %s %s\n", name, help, name, kind)
+		beginFamily(b, name, kind, help)
 		for _, service := range slices.Sorted(maps.Keys(c.Services)) {
 			releases := map[string]Count{"": {}}
 			maps.Copy(releases, c.Services[service].Releases)
@@ -49,29 +83,15 @@ func (c Counts) WriteMetrics(w io.Writer) error {
 	}
 	const requests, failed, seconds = "appliance_ingress_requests_total", "appliance_ingress_failed_total", "appliance_ingress_response_seconds"
 	family(requests, "counter", "Requests of visitors by the class of their status; 0xx had no response.", func(labels string, n Count) {
-		for class, count := range n.Status {
-			fmt.Fprintf(b, "%s{%s,code=\"%dxx\"} %d\n", requests, labels, class, count)
-		}
+		writeClasses(b, requests, labels, n.Status)
 	})
 	family(failed, "counter", "Requests that the ingress could not serve.", func(labels string, n Count) { fmt.Fprintf(b, "%s{%s} %d\n", failed, labels, n.Failed) })
 	family(seconds, "histogram", "Time to the head of the response. The sum is up to 12 % too high.", func(labels string, n Count) {
-		var total uint64
-		var sum time.Duration
-		within := make([]uint64, len(steps))
+		var h durations
 		for bucket, count := range n.Latency.Buckets {
-			top := bucketTop(bucket)
-			total += count
-			sum += time.Duration(count) * top
-			for i, step := range steps {
-				if top <= step {
-					within[i] += count
-				}
-			}
+			h.add(bucketTop(bucket), count)
 		}
-		for i, step := range steps {
-			fmt.Fprintf(b, "%s_bucket{%s,le=\"%g\"} %d\n", seconds, labels, step.Seconds(), within[i])
-		}
-		fmt.Fprintf(b, "%s_bucket{%s,le=\"+Inf\"} %d\n%s_sum{%s} %g\n%s_count{%s} %d\n", seconds, labels, total, seconds, labels, sum.Seconds(), seconds, labels, total)
+		h.write(b, seconds, labels)
 	})
 	return b.Flush()
 }

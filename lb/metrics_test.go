@@ -82,12 +82,30 @@ func TestMetrics(t *testing.T) {
 		t.Fatal(err)
 	}
 	want = append(want, `appliance_ingress_route_requests_total{route="app",release="r1",code="2xx"} 2`,
+		`appliance_ingress_route_duration_seconds_count{route="app",release="r1"} 3`,
 		// so that the first errors are an increase
 		`appliance_ingress_route_requests_total{route="app",release="r1",code="5xx"} 0`, `appliance_ingress_requests_total{service="svc",release="r1",code="5xx"} 0`,
 		`appliance_ingress_failed_total{service="svc",release=""} 0`)
 	for _, line := range want {
 		if !strings.Contains(out.String(), line+"\n") {
 			t.Errorf("no %s in\n%s", line, out.String())
+		}
+	}
+}
+
+func TestDurationsOfRoutes(t *testing.T) {
+	log := NewAccessLog("mm1")
+	for _, d := range []time.Duration{5 * time.Millisecond, 120 * time.Millisecond, time.Minute} {
+		log.count(&Access{Route: "a/b", Release: "1", Status: 200, Duration: d})
+	}
+	log.count(&Access{Route: "a/b", Release: "1", Status: 101, Duration: time.Hour})
+	var out strings.Builder
+	if err := log.WriteMetrics(&out); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{`le="0.005"} 1`, `le="0.1"} 1`, `le="0.25"} 2`, `le="10"} 2`, `le="+Inf"} 3`, `_sum{route="a/b",release="1"} 60.125`} {
+		if !strings.Contains(out.String(), want+"\n") {
+			t.Errorf("no %s in\n%s", want, &out)
 		}
 	}
 }
