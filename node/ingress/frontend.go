@@ -118,8 +118,9 @@ func (f *Frontend) serveTLS(ctx context.Context, ln net.Listener) error {
 }
 
 // Serves reports whether visitors get answers. Port 80 may be open without that, if the
-// process has no file descriptors, or as many connections as it may have.
-func (f *Frontend) Serves() bool { return !f.deaf.Load() }
+// process has no file descriptors, or as many connections as it may have, or lacks port 443.
+// The public ports of apps do not count: with one that is taken everywhere, no node would be better than another.
+func (f *Frontend) Serves() bool { return !f.deaf.Load() && !f.Ports.lacksHTTPS.Load() }
 
 // check updates Serves until ctx ends.
 func (f *Frontend) check(ctx context.Context, port net.Addr) {

@@ -138,8 +138,18 @@ func TestHTTPS(t *testing.T) {
 		t.Error(p)
 	}
 	expect("http://shop.example.com/", "http") // a redirect would lead to the other program
+	serves := func(want bool) {
+		t.Helper()
+		for end := time.Now().Add(publicPortsEvery); front.Serves() != want; time.Sleep(time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatalf("may keep the virtual address: %v", !want)
+			}
+		}
+	}
+	serves(false)
 	taken.Close()
 	expect("https://shop.example.com/", "https")
+	serves(true)
 	expect("http://shop.example.com/x", "308 https://shop.example.com/x")
 	expect("http://shop.example.com/.well-known/acme-challenge/1", "proof")
 	expect("http://shop-test/", "http")

@@ -9,6 +9,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"appliance/lb"
@@ -69,6 +70,8 @@ type PublicPorts struct {
 	Known  func(context.Context)       // waits until the proxy knows the backends, or ctx ends
 	Report func(part, why, fix string) // reports a part that does not work; empty why: it works
 	Log    *slog.Logger
+
+	lacksHTTPS atomic.Bool // the port for HTTPS cannot be opened
 }
 
 // Run serves until ctx ends.
@@ -116,6 +119,7 @@ func (srv *PublicPorts) Run(ctx context.Context) error {
 			failed[p] = why != ""
 			srv.Report(p.String(), why, fix)
 		}
+		srv.lacksHTTPS.Store(failed[https] && want[https] == routed)
 		srv.Sockets.Forget() // ports of apps that were removed while this process took over
 		wait, cancel := context.WithTimeout(ctx, publicPortsEvery)
 		_ = snap.Wait(wait, state.Apps.Name, state.Releases.Name)
