@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -255,6 +256,36 @@ func TestTextPrefixProtectsLongerNames(t *testing.T) {
 		r.Close = true // so that each begins at the engine
 		if code, _ := in.do(t, r); code != want {
 			t.Errorf("%s: %d, want %d", path, code, want)
+		}
+	}
+}
+
+func TestExactPaths(t *testing.T) {
+	in := startIngress(t, Server{})
+	var services []Service
+	for _, b := range three(t) {
+		services = append(services, Service{Name: b.ID, Backends: []Backend{b}})
+	}
+	exact, slow := &model.Route{ExactPath: true}, &model.Route{Timeout: new(model.Duration(time.Hour))}
+	tab, err := NewTable([]Route{{Host: "app", Service: "a"}, {Host: "app", Service: "b", Rules: exact},
+		{Host: "app", PathPrefix: "/api", Service: "c", Rules: slow}, {Host: "app", PathPrefix: "/api", Service: "b", Rules: exact},
+		{Host: "app", PathPrefix: "/dir/", Service: "b", Rules: exact},
+		{Host: "app", PathPrefix: "/admin", Service: "b", Rules: &model.Route{ExactPath: true, AllowIPs: []string{"192.0.2.1"}}}}, services)
+	if err != nil {
+		t.Fatal(err)
+	}
+	in.Swap(tab)
+	for path, want := range map[string]string{"/": "b", "/?x": "b", "/x": "a", "/api": "b", "/api/": "c", "/api/x": "c", "/dir": "a", "/dir/": "b", "/dir/x": "a",
+		"/admin": "403", "/%61dmin": "403", "/admin/x": "a", "/admin;x": "400", "/ADMIN": "400",
+		"/API/x": "a", "/;x": "a"} { // these get around no rule that protects
+		r := in.request(t, "GET", path, nil)
+		r.Close = true // so that each begins at the engine
+		code, got := in.do(t, r)
+		if code != 200 {
+			got = strconv.Itoa(code)
+		}
+		if got != want {
+			t.Errorf("%s: %s, want %s", path, got, want)
 		}
 	}
 }

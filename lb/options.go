@@ -39,7 +39,7 @@ func compile(rules *model.Route, pause *model.Pause) *options {
 	}
 	o := &options{rules: rules, pause: pause, requests: headers(rules.RequestHeaders), responses: headers(rules.ResponseHeaders)}
 	rest := *rules
-	rest.Timeout, rest.MaxBody = nil, 0
+	rest.Timeout, rest.MaxBody, rest.ExactPath = nil, 0, false
 	o.forwards = rest.Plain()
 	pattern := func(text string) *regexp.Regexp {
 		re, err := regexp.Compile(text)

@@ -4,12 +4,10 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"maps"
 	"math/rand/v2"
 	"net/http"
 	"net/netip"
 	"reflect"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -251,10 +249,8 @@ func (p *Proxy) Drained(ctx context.Context, id string) error {
 // more.
 func (p *Proxy) Withdraw(id string) {
 	t := p.Table()
-	services := slices.Collect(maps.Values(t.services))
-	for i := range services {
-		s := &services[i]
-		s.Backends = slices.Clone(s.Backends)
+	services := t.Services()
+	for _, s := range services {
 		for j := range s.Backends {
 			s.Backends[j].Draining = s.Backends[j].Draining || s.Backends[j].ID == id
 		}

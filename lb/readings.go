@@ -30,7 +30,7 @@ func (t *Table) evades(host, path string, found *Route) bool {
 	return !ok || slices.ContainsFunc(all, func(p string) bool {
 		for _, fold := range [...]bool{false, true} {
 			other, _ := t.match(host, p, fold)
-			if (other.Rules != nil || found.Rules != nil) && !strings.EqualFold(other.name, found.name) {
+			if (other.ruled() || found.ruled()) && !strings.EqualFold(other.name, found.name) {
 				return true
 			}
 		}
@@ -63,7 +63,7 @@ func (o *options) rewrittenReadings(path string) (all []string, ok bool) {
 // ruled reports whether a route that requests for a host may have has rules.
 func (t *Table) ruled(host string) (ruled bool) {
 	t.each(host, func(routes []Route) bool {
-		ruled = slices.ContainsFunc(routes, func(r Route) bool { return r.Rules != nil })
+		ruled = slices.ContainsFunc(routes, func(r Route) bool { return r.ruled() })
 		return ruled
 	})
 	return ruled

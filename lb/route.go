@@ -1,6 +1,7 @@
 package lb
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -15,7 +16,7 @@ type Route struct {
 	// name ("*.example.com"), or "*" for every host. Case and port are ignored.
 	Host string `json:"host"`
 	// PathPrefix matches whole segments: "/api" takes /api and /api/x, not
-	// /apix, unless Rules has TextPrefix. Empty is "/".
+	// /apix, unless Rules has TextPrefix or ExactPath. Empty is "/".
 	PathPrefix string  `json:"pathPrefix,omitempty"`
 	Service    string  `json:"service"`
 	Options    Options `json:"options,omitzero"`
@@ -25,7 +26,7 @@ type Route struct {
 
 	Pause *model.Pause `json:"pause,omitempty"` // requests wait, or get a page
 
-	name    string   // host and path prefix
+	name    string   // see model.Route.Place
 	options *options // compiled Rules and Pause
 }
 
@@ -97,11 +98,15 @@ func (r *Route) normalize() error {
 		return fmt.Errorf("route %s%s: negative limit", r.Host, r.PathPrefix)
 	}
 	r.Host = host
-	r.PathPrefix = strings.TrimRight(r.PathPrefix, "/")
+	if r.exact() {
+		r.PathPrefix = cmp.Or(r.PathPrefix, "/")
+	} else {
+		r.PathPrefix = strings.TrimRight(r.PathPrefix, "/")
+	}
 	if r.Options.ResponseTimeout == 0 {
 		r.Options.ResponseTimeout = DefaultResponseTimeout
 	}
-	r.name = r.Host + r.PathPrefix
+	r.name = (&model.Route{Host: r.Host, Path: r.PathPrefix, ExactPath: r.exact()}).Place()
 	r.options = compile(r.Rules, r.Pause)
 	return nil
 }
@@ -123,6 +128,11 @@ func (b *Backend) normalize(service string) error {
 	b.Weight = max(b.Weight, 1)
 	return nil
 }
+
+func (r *Route) exact() bool { return r.Rules != nil && r.Rules.ExactPath }
+
+// ruled reports whether the route has rules that a request must not get around.
+func (r *Route) ruled() bool { return r.Rules != nil && (!r.options.forwards || r.Rules.MaxBody > 0) }
 
 // plain reports whether requests of the route need nothing but to be forwarded.
 func (r *Route) plain(now time.Time) bool {

@@ -1,6 +1,7 @@
 package lb
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -8,7 +9,7 @@ import (
 
 // A Table is an immutable set of routes and services.
 type Table struct {
-	hosts    map[string][]Route // per host, longest path prefix first
+	hosts    map[string][]Route // per host, longest path prefix first, and of equal ones the exact one
 	services map[string]Service
 	names    []string // hosts, sorted
 	capitals bool     // a path prefix has some
@@ -45,15 +46,15 @@ func NewTable(routes []Route, services []Service) (*Table, error) {
 			return nil, err
 		}
 		for _, have := range t.hosts[r.Host] {
-			if have.PathPrefix == r.PathPrefix {
-				return nil, fmt.Errorf("route %s%s: goes to service %s and again to %s", r.Host, r.PathPrefix, have.Service, r.Service)
+			if have.name == r.name {
+				return nil, fmt.Errorf("route %s: goes to service %s and again to %s", r.name, have.Service, r.Service)
 			}
 		}
 		t.hosts[r.Host] = append(t.hosts[r.Host], r)
 		t.capitals = t.capitals || strings.ToLower(r.PathPrefix) != r.PathPrefix
 	}
 	for h, rs := range t.hosts {
-		slices.SortFunc(rs, func(a, b Route) int { return len(b.PathPrefix) - len(a.PathPrefix) })
+		slices.SortFunc(rs, func(a, b Route) int { return cmp.Or(len(b.PathPrefix)-len(a.PathPrefix), len(b.name)-len(a.name)) })
 		t.names = append(t.names, h)
 	}
 	slices.Sort(t.names)
@@ -100,7 +101,7 @@ func matchPath(routes []Route, path string, fold bool) (Route, bool) {
 	for _, r := range routes {
 		n := len(r.PathPrefix)
 		if len(path) >= n && (path[:n] == r.PathPrefix || fold && strings.EqualFold(path[:n], r.PathPrefix)) &&
-			(len(path) == n || n == 0 || path[n] == '/' || r.Rules != nil && r.Rules.TextPrefix) {
+			(len(path) == n || !r.exact() && (n == 0 || path[n] == '/' || r.Rules != nil && r.Rules.TextPrefix)) {
 			return r, true
 		}
 	}
@@ -115,6 +116,15 @@ func (t *Table) Routes() []Route {
 	var out []Route
 	for _, h := range t.names {
 		out = append(out, t.hosts[h]...)
+	}
+	return out
+}
+
+// Services returns copies of all services, in any order.
+func (t *Table) Services() (out []Service) {
+	for name := range t.services {
+		s, _ := t.Service(name)
+		out = append(out, s)
 	}
 	return out
 }

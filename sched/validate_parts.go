@@ -138,7 +138,8 @@ func validateRoutes(f *faults, spec *model.AppSpec) {
 		f.check(r.HSTS >= 0, at+"/hsts", "is negative")
 		f.check(r.Port >= 0 && r.Port < max(len(spec.Ports), 1), at+"/port", "index %d: the app has %d ports", r.Port, len(spec.Ports))
 		f.check(!escape.MatchString(r.Path), at+"/path", "%q would match no request: write the characters themselves, not their escapes", r.Path)
-		unique(f, seen, r.Host+strings.TrimRight(r.Path, "/"), at, "%s is used twice")
+		f.check(!r.ExactPath || !r.TextPrefix, at+"/exactPath", "excludes textPrefix")
+		unique(f, seen, r.Place(), at, "%s is used twice")
 		validateRules(f, at, &r)
 	}
 }

@@ -267,6 +267,9 @@ func (a *app) routesCmd() *cobra.Command {
 			if r.Pause != nil {
 				backends = "paused: appliance route resume " + r.App
 			}
+			if r.Exact {
+				r.Path += " (exact)"
+			}
 			p.Row(r.Host, ui.Or(r.Path), r.App, backends)
 		}
 	})

@@ -57,7 +57,11 @@ func (c *converter) routes(s *types.ServiceConfig, spec *model.AppSpec) (portles
 		return nil
 	}
 	spec.Routes = read.Routes
+	secure := routing.HasRouters(spec.Labels) && c.traefikHas(allToHTTPS)
 	for i, r := range spec.Routes {
+		if secure && r.Redirect == nil {
+			spec.Routes[i].Redirect = new(true)
+		}
 		if r.Port == routing.AnyPort {
 			portless, spec.Routes[i].Port = append(portless, i), 0
 		}
@@ -71,13 +75,19 @@ var entryMiddlewares = regexp.MustCompile(`(?i)entrypoints[._].*[._]http[._]midd
 // notByDefault matches the option or variable by which Traefik serves only what has the label traefik.enable.
 var notByDefault = regexp.MustCompile(`(?i)providers[._](docker|swarm)[._]exposedbydefault=false`)
 
+// allToHTTPS matches the option or variable by which Traefik redirects all requests of an entry point.
+var allToHTTPS = regexp.MustCompile(`(?i)entrypoints[._].*[._]http[._]redirections[._]entrypoint[._]to=`)
+
 // hidden reports whether the project's Traefik would ignore the routers of these labels.
 func (c *converter) hidden(labels map[string]string) bool {
-	if !routing.HasRouters(labels) || slices.ContainsFunc(slices.Collect(maps.Keys(labels)), func(name string) bool { return strings.EqualFold(name, "traefik.enable") }) {
-		return false
-	}
+	enable := func(name string) bool { return strings.EqualFold(name, "traefik.enable") }
+	return routing.HasRouters(labels) && !slices.ContainsFunc(slices.Collect(maps.Keys(labels)), enable) && c.traefikHas(notByDefault)
+}
+
+// traefikHas reports whether the project's Traefik has an option in its command or its variables.
+func (c *converter) traefikHas(option *regexp.Regexp) bool {
 	for _, s := range c.Services {
-		if c.replaced(&s) && slices.ContainsFunc(slices.Concat([]string(s.Command), s.Environment.ToMapping().Values()), notByDefault.MatchString) {
+		if c.replaced(&s) && slices.ContainsFunc(slices.Concat([]string(s.Command), s.Environment.ToMapping().Values()), option.MatchString) {
 			return true
 		}
 	}
@@ -129,9 +139,10 @@ func (s *Service) Warnings() (out []string) {
 
 // replaced reports whether a service is Traefik itself, whose work the cluster's proxy does.
 func (c *converter) replaced(s *types.ServiceConfig) bool {
-	image, _, _ := strings.Cut(s.Image[strings.LastIndex(s.Image, "/")+1:], ":")
-	return image == "traefik" && slices.ContainsFunc(c.allLabels(), routing.HasRouters)
+	return traefikImage.MatchString(s.Image) && slices.ContainsFunc(c.allLabels(), routing.HasRouters)
 }
+
+var traefikImage = regexp.MustCompile(`(^|/)traefik([:@][^/]*)?$`)
 
 // allLabels returns the labels of all services.
 func (c *converter) allLabels() (out []map[string]string) {

@@ -55,9 +55,7 @@ func TestTraefikLabelsBecomeRoutes(t *testing.T) {
 	for _, host := range []string{"shop.example.com", "www.example.com"} {
 		for _, path := range []string{"/api", "/v1"} {
 			r := route
-			if r.Host, r.Path = host, path; len(want) == 0 {
-				r.Redirect = &yes // by the router for http
-			}
+			r.Host, r.Path, r.Redirect = host, path, &yes // the login is for https alone
 			want = append(want, r)
 		}
 	}
@@ -137,6 +135,24 @@ func TestWhatTraefikHidesGetsNoRoute(t *testing.T) {
 		if a, b := services["a"].Spec.Routes, services["b"].Spec.Routes; len(a) != want || len(b) != 1 {
 			t.Errorf("%s: %v, %v", setting, a, b)
 		}
+	}
+}
+
+func TestRedirectOfAnEntryPoint(t *testing.T) {
+	for proxy, want := range map[string]bool{`image: "traefik:v3", command: ["--entryPoints.web.http.redirections.entryPoint.to=websecure"]`: true,
+		`image: "traefik@sha256:` + strings.Repeat("0", 64) + `", environment: {TRAEFIK_ENTRYPOINTS_WEB_HTTP_REDIRECTIONS_ENTRYPOINT_TO: ":443"}`: true,
+		`image: traefik`: false} {
+		services, _ := convert(t, `services: {proxy: {`+proxy+`}, a: {image: a, labels: ["traefik.http.routers.a.rule=Host(`+"`a`"+`)"]}}`)
+		if routes := services["a"].Spec.Routes; len(routes) != 1 || (routes[0].Redirect != nil) != want {
+			t.Errorf("%s: %+v", proxy, routes)
+		}
+	}
+}
+
+func TestOwnLabelsNamePortsOfContainers(t *testing.T) {
+	services, _ := convert(t, `services: {a: {image: a, expose: [80], labels: [appliance.route.host=a, appliance.route.port=8080]}}`)
+	if spec := services["a"].Spec; len(spec.Routes) != 1 || spec.Ports[spec.Routes[0].Port].ContainerPort != 8080 {
+		t.Errorf("%+v, %+v", spec.Routes, spec.Ports)
 	}
 }
 

@@ -137,7 +137,8 @@ func (p *Project) checkRoutes(ctx context.Context) error {
 	for _, s := range p.Services {
 		for _, mine := range s.Spec.InEnv(p.Env).Routes {
 			i := slices.IndexFunc(routes, func(r api.RouteView) bool {
-				return r.Host == mine.Host && strings.TrimRight(r.Path, "/") == strings.TrimRight(mine.Path, "/") && !model.Within(r.App, p.ID())
+				theirs := model.Route{Host: r.Host, Path: r.Path, ExactPath: r.Exact}
+				return theirs.Place() == mine.Place() && !model.Within(r.App, p.ID())
 			})
 			if i < 0 {
 				continue

@@ -84,6 +84,7 @@ type VolumeView struct {
 type RouteView struct {
 	Host     string   `json:"host"`
 	Path     string   `json:"path,omitempty"`
+	Exact    bool     `json:"exactPath,omitempty"` // Path is no prefix
 	App      string   `json:"app"`
 	Backends []string `json:"backends"`
 	// Pause says that requests do not reach the backends now.

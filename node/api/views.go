@@ -234,7 +234,7 @@ func (s *Server) routes(_ *http.Request, snap *state.Snapshot) (any, error) {
 			continue
 		}
 		for _, r := range rel.Spec.Published() {
-			out = append(out, RouteView{Host: r.Host, Path: cmp.Or(r.Path, "/"), App: a.ID, Backends: backends(snap, a.ID, r.Port), Pause: active(a.Pause)})
+			out = append(out, RouteView{Host: r.Host, Path: cmp.Or(r.Path, "/"), Exact: r.ExactPath, App: a.ID, Backends: backends(snap, a.ID, r.Port), Pause: active(a.Pause)})
 		}
 		for i, p := range rel.Spec.Ports {
 			if p.Public != 0 {

@@ -11,7 +11,6 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -59,9 +58,7 @@ func ingressTable(apps []published, snap *state.Snapshot, catalog *discovery.Tab
 			}
 		}
 		for _, r := range rel.Spec.Published() {
-			// Compared as the proxy does, which refuses a table with a
-			// duplicate route.
-			key := strings.ToLower(r.Host) + strings.TrimRight(r.Path, "/")
+			key := r.Place() // the proxy refuses a table with two routes for one
 			if taken[key] || r.Port >= len(rel.Spec.Ports) {
 				continue
 			}
@@ -175,13 +172,7 @@ func (i *Routes) Fresh(ctx context.Context) error {
 	}
 	want := i.Catalog.Current().Index
 	for {
-		i.mu.Lock()
-		at := i.catalog
-		if i.swapped == nil {
-			i.swapped = make(chan struct{})
-		}
-		swapped := i.swapped
-		i.mu.Unlock()
+		at, swapped := i.current()
 		if at >= want {
 			return nil
 		}
@@ -191,6 +182,16 @@ func (i *Routes) Fresh(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
+}
+
+// current returns the index of the catalog in the proxy's table, and a channel that is closed when there is another table.
+func (i *Routes) current() (catalog uint64, swapped <-chan struct{}) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.swapped == nil {
+		i.swapped = make(chan struct{})
+	}
+	return i.catalog, i.swapped
 }
 
 func (i *Routes) swap(table *lb.Table, catalog uint64) {

@@ -1,8 +1,10 @@
 package model
 
 import (
+	"cmp"
 	"encoding/json"
 	"reflect"
+	"strings"
 	"time"
 )
 
@@ -17,6 +19,7 @@ type Route struct {
 	HSTS     Duration `json:"hsts,omitempty" level:"3"`     // for how long browsers use nothing but https after a visit, such as 4320h
 
 	TextPrefix bool `json:"textPrefix,omitempty" level:"6"` // path also matches within a segment: /admin takes /admin.php, too
+	ExactPath  bool `json:"exactPath,omitempty" level:"9"`  // path matches only itself: /admin takes neither /admin/ nor /admin/users
 
 	RedirectTo      *RedirectTo       `json:"redirectTo,omitempty" level:"4"`      // sends visitors to another address; a text is its url
 	StripPrefix     string            `json:"stripPrefix,omitempty" level:"4"`     // is removed from the path before the app gets it; the app finds it in X-Forwarded-Prefix
@@ -106,6 +109,15 @@ func longForm(route json.RawMessage) json.RawMessage {
 	}
 	route, _ = json.Marshal(fields)
 	return route
+}
+
+// Place names the requests that a route is for, such as shop.example.com/api. An exact path is followed by $.
+// A place has one route.
+func (r *Route) Place() string {
+	if r.ExactPath {
+		return strings.ToLower(r.Host) + cmp.Or(r.Path, "/") + "$"
+	}
+	return strings.ToLower(r.Host) + strings.TrimRight(r.Path, "/")
 }
 
 // Plain reports whether a route does nothing but forward requests, and send visitors to https.

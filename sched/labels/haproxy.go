@@ -126,7 +126,7 @@ func (rd *reader) vhosts(at string, o settings, r route, hosts []string) {
 	rd.ignore(at, o)
 	for _, host := range hosts {
 		for _, path := range paths {
-			if !rd.add(r, place{host, path}) {
+			if !rd.add(r, place{host: host, path: path}) {
 				return
 			}
 		}

@@ -136,7 +136,7 @@ func (rd *reader) unsupported(field, format string, args ...any) {
 
 // find returns the position of the route with the same host and path, or -1.
 func (rd *reader) find(r *model.Route) int {
-	return slices.IndexFunc(rd.routes, func(o route) bool { return o.Host == r.Host && o.Path == r.Path })
+	return slices.IndexFunc(rd.routes, func(o route) bool { return o.Place() == r.Place() })
 }
 
 // add adds a route for a place, and reports whether there is room for more. Of two for the same
@@ -146,8 +146,10 @@ func (rd *reader) add(r route, at place) bool {
 		rd.refuse("the labels have more than %d combinations of hosts and paths", maxPlaces)
 		return false
 	}
-	r.Host, r.Path = at.host, strings.TrimSuffix(at.path, "/")
-	r.text = r.Path != "" && r.Path == at.path
+	if r.Host, r.Path, r.ExactPath = at.host, at.path, at.exact; !at.exact {
+		r.Path = strings.TrimSuffix(at.path, "/")
+		r.text = r.Path != "" && r.Path == at.path
+	}
 	i := rd.find(&r.Route)
 	if i < 0 {
 		rd.routes = append(rd.routes, r)
@@ -158,7 +160,7 @@ func (rd *reader) add(r route, at place) bool {
 		first.Redirect = r.Redirect
 	}
 	r.Redirect = first.Redirect
-	bare := model.Route{Host: r.Host, Path: r.Path, Port: r.Port, Redirect: r.Redirect, HSTS: r.HSTS}
+	bare := model.Route{Host: r.Host, Path: r.Path, ExactPath: r.ExactPath, Port: r.Port, Redirect: r.Redirect, HSTS: r.HSTS}
 	switch {
 	case Bypasses(&first.Route, &r.Route) && (r.https || !first.https || r.priority == 0): // else the same is open by https in Traefik, too
 		rd.refuse("the routes %s and %s are both for %s%s, but let in different visitors: remove one", first.name, r.name, r.Host, r.Path)
@@ -183,16 +185,19 @@ func (rd *reader) compare(guarded *route) {
 		if !samePort || !Bypasses(&open.Route, &guarded.Route) || !covers(open.Host, guarded.Host) && !covers(guarded.Host, open.Host) {
 			continue
 		}
-		wins := !covers(open.Host, guarded.Host) || open.Host == guarded.Host && len(open.Path) > len(guarded.Path)
+		wins := !covers(open.Host, guarded.Host) || open.Host == guarded.Host && (open.ExactPath || len(open.Path) > len(guarded.Path))
 		switch {
-		case wins && open.priority != 0 && guarded.priority > open.priority && (below(guarded.Path, open.Path) || below(open.Path, guarded.Path)):
+		case wins && open.priority != 0 && guarded.priority > open.priority && (open.takes(guarded.Path) || guarded.takes(open.Path)):
 			rd.unsupported("traefik.priority", ": Traefik prefers the router %s, but here the exact host and then the longest path count, so %s%s would be without its protection. Give %s the same middlewares, or a higher priority",
 				guarded.name, open.Host, max(open.Path, guarded.Path), open.name)
-		case guarded.text && open.Path != guarded.Path && below(guarded.Path, open.Path):
+		case guarded.text && open.Path != guarded.Path && open.takes(guarded.Path):
 			guarded.TextPrefix = true
 		}
 	}
 }
+
+// takes reports whether a path matches that of the route.
+func (r *route) takes(path string) bool { return path == r.Path || !r.ExactPath && below(path, r.Path) }
 
 // covers reports whether all names of a host, which may be a pattern, match a pattern.
 func covers(pattern, host string) bool {

@@ -104,8 +104,21 @@ func TestRoutesOfLabels(t *testing.T) {
 			`{"host":"app-test","cors":{"origins":["*"],"methods":[],"headers":[],"expose":[]}}`, "credentials has no effect"},
 		{"another port for https", "R.a.middlewares=m\nM.m.redirectscheme.scheme=https\nM.m.redirectscheme.port=8443", `{"host":"app-test","redirect":true}`, "port has no effect"},
 		{"several patterns", "R.a.middlewares=m\nM.m.stripprefixregex.regex=/a+,/b+", `{"host":"app-test","replacePath":{"regex":"^(?:/a+|/b+)"}}`, ""},
-		{"tls that is off", "R.a.tls=false\nR.b.tls=true\nR.b.middlewares=login", `{"host":"app-test","basicAuth":["me:x"]}`, ""},
-		{"an entry point that is not secure", "R.a.entrypoints=web-insecure\nR.b.entrypoints=web-secure\nR.b.middlewares=login", `{"host":"app-test","basicAuth":["me:x"]}`, ""},
+		{"tls that is off", "R.a.tls=false\nR.b.tls=true\nR.b.middlewares=login", `{"host":"app-test","redirect":true,"basicAuth":["me:x"]}`, ""},
+		{"an entry point that is not secure", "R.a.entrypoints=web-insecure\nR.b.entrypoints=web-secure\nR.b.middlewares=login", `{"host":"app-test","redirect":true,"basicAuth":["me:x"]}`, ""},
+		{"a login for https alone", "R.a.tls.certresolver=le\nR.a.middlewares=login", `{"host":"app-test","redirect":true,"basicAuth":["me:x"]}`, ""},
+		{"the same in version 1", "traefik.frontend.entryPoints=https\ntraefik.frontend.auth.basic=me:x", `{"host":"app-test","redirect":true,"basicAuth":["me:x"]}`, ""},
+		{"a router for http redirects its own places", "R.a.rule=Host('a', 'b')\nR.a.tls=true\nR.b.rule=Host('a')\nR.b.middlewares=m\nM.m.redirectscheme.scheme=https",
+			`{"host":"a","redirect":true},{"host":"b"}`, ""},
+		{"a login for both", "R.a.entrypoints=web,websecure\nR.a.middlewares=login", `{"host":"app-test","basicAuth":["me:x"]}`, ""},
+		{"a redirect among headers", "R.a.middlewares=m\nM.m.headers.SSLRedirect=true", `{"host":"app-test","redirect":true}`, ""},
+		{"the same in version 1", "traefik.frontend.headers.SSLRedirect=true", `{"host":"app-test","redirect":true}`, ""},
+		{"a private name in another word", "HAPROXY_GROUP=external-loadbalancer\ntraefik.tags=poland,international", `{"host":"app-test"}`, ""},
+		{"and beside one", "HAPROXY_GROUP=web-lan-balancer", ``, "gets no route"},
+		{"what is always so", "S.a.loadbalancer.passHostHeader=true\nS.a.loadbalancer.sticky.cookie.httpOnly=true", `{"host":"app-test","sticky":"sticky"}`, ""},
+		{"what is never so", "S.a.loadbalancer.sticky.cookie.httpOnly=false", `{"host":"app-test","sticky":"sticky"}`, "httponly has no effect"},
+		{"the same in version 1", "traefik.frontend.passHostHeader=false", `{"host":"app-test"}`, "passhostheader has no effect"},
+		{"a port that is no position", "appliance.route.port=index:1", `{"host":"app-test","port":1}`, ""},
 		{"two ports for one place", "R.a.service=a\nR.b.service=b\nS.a.loadbalancer.server.port=0\nS.b.loadbalancer.server.port=1", `{"host":"app-test","port":0}`, "b has no effect"},
 		{"HSTS for all below", "R.a.middlewares=m\nM.m.headers.stsSeconds=60\nM.m.headers.stsIncludeSubdomains=true\nM.m.headers.stsPreload=true",
 			`{"host":"app-test","hsts":"1m","responseHeaders":{"Strict-Transport-Security":"max-age=60; includeSubDomains; preload"}}`, ""},
@@ -119,7 +132,12 @@ func TestRoutesOfLabels(t *testing.T) {
 			`{"host":"a"},{"host":"a","path":"/admin","basicAuth":["me:x"]}`, ""},
 		{"an open path below a login", "R.a.rule=Host('a')\nR.a.middlewares=login\nR.b.rule=Host('a') && PathPrefix('/hook')",
 			`{"host":"a","basicAuth":["me:x"]},{"host":"a","path":"/hook"}`, ""},
-		{"accepted", "R.a.rule=Path('/a')\nappliance.accept=traefik.rule", ``, "traefik.rule has no effect"},
+		{"exact paths", "R.a.rule=Host('a')\nR.a.middlewares=login\nR.b.rule=Host('a') && (Path('/') || Path('/up', '/up/'))",
+			`{"host":"a","basicAuth":["me:x"]},{"host":"a","path":"/","exactPath":true},{"host":"a","path":"/up","exactPath":true},{"host":"a","path":"/up/","exactPath":true}`, ""},
+		{"a login for one", "R.a.rule=PathPrefix('/b/c')\nR.b.rule=Path('/b')\nR.b.priority=99\nR.b.middlewares=login",
+			`{"host":"*","path":"/b/c"},{"host":"*","path":"/b","exactPath":true,"basicAuth":["me:x"]}`, ""},
+		{"one of version 1", "traefik.frontend.rule=Path:/a", `{"host":"*","path":"/a","exactPath":true}`, ""},
+		{"accepted", "R.a.rule=Method('GET')\nappliance.accept=traefik.rule", ``, "traefik.rule has no effect"},
 		{"version 1", `traefik.frontend.rule=Host:a, b; PathPrefixStrip: /c
 			traefik.portIndex=1
 			traefik.frontend.entryPoints=http,https
@@ -196,12 +214,13 @@ func TestOwnLabelsSetEveryField(t *testing.T) {
 		maxInFlight=3
 		maxInFlightTotal=9
 		textPrefix=true
+		exactPath=true
 		sticky=lb
 		balance=header X-Tenant`, "\t\t", ownAll))
 	want := routes(t, `{"host":"a","path":"/b","port":1,"redirect":false,"hsts":"1h","redirectTo":{"url":"https://b","permanent":true},"stripPrefix":"/b",
 		"replacePath":{"regex":"^/c","replacement":"/d"},"addPrefix":"/e","requestHeaders":{"cookie":""},"responseHeaders":{"x-a.b":"c"},"timeout":"5m","maxBody":0.5,
 		"allowIPs":["10.0.0.0/8","192.0.2.7"],"denyIPs":["10.0.0.7"],"basicAuth":["me:x"],"cors":{"origins":["https://a"],"maxAge":"1h"},"maintenance":"Back at ten, or so.",
-		"rateLimit":{"perSecond":10,"burst":5},"maxInFlight":3,"maxInFlightTotal":9,"textPrefix":true,"sticky":"lb","balance":"header X-Tenant"}`)
+		"rateLimit":{"perSecond":10,"burst":5},"maxInFlight":3,"maxInFlightTotal":9,"textPrefix":true,"exactPath":true,"sticky":"lb","balance":"header X-Tenant"}`)
 	if !reflect.DeepEqual(got, Result{Routes: want}) {
 		t.Errorf("%+v", got)
 	}
@@ -218,6 +237,8 @@ func TestRefusedLabels(t *testing.T) {
 		"R.a.rule=Host('a')\nR.a.tls=true\nHAPROXY_0_VHOST=a\nHAPROXY_0_AUTH=r:me:x":                            "let in different visitors",
 		"R.a.rule=Host('a')\nR.b.rule=PathPrefix('/admin')\nR.b.middlewares=login":                              "traefik.priority",
 		"R.a.rule=Host('a') && PathPrefix('/api')\nR.b.rule=Host('a')\nR.b.middlewares=login\nR.b.priority=100": "traefik.priority",
+		"R.a.rule=Path('/a')\nR.b.rule=PathPrefix('/a')\nR.b.middlewares=login":                                 "traefik.priority",
+		"R.a.rule=Host('a')\nR.b.rule=Path('/admin')\nR.b.middlewares=login":                                    "traefik.priority",
 		"R.a.tls.options=mtls@file":                                                               "traefik.tls.options",
 		"R.a.rule=PathPrefix('/{p:(a|b)}')":                                                       "traefik.rule",
 		"R.a.middlewares=m,n\nM.m.addprefix.prefix=/a\nM.n.stripprefix.prefixes=/a":               "traefik.order",

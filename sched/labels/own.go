@@ -3,6 +3,7 @@ package labels
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"reflect"
 	"slices"
@@ -49,12 +50,26 @@ func (rd *reader) own(own settings) {
 		for _, at := range []string{ownAll, ownOne + r.name + "."} {
 			o := own.below(at)
 			for _, field := range slices.Sorted(maps.Keys(o)) {
-				if err := set(reflect.ValueOf(&r.Route).Elem(), field, o[field]); err != nil {
+				if err := rd.set(&r.Route, field, o[field]); err != nil {
 					rd.refuse("the label %s%s %v", at, field, err) // it may be meant to protect the app
 				}
 			}
 		}
 	}
+}
+
+// lowestPort is the least number that is a port, and not a position among those of the app.
+const lowestPort = 20
+
+// set sets a field of a route. Its port may be named as for Traefik, too: Compose files have no list of ports.
+func (rd *reader) set(r *model.Route, field, text string) (err error) {
+	if n, err := strconv.Atoi(text); field != "port" || err == nil && n < lowestPort {
+		return set(reflect.ValueOf(r).Elem(), field, text)
+	}
+	if r.Port, err = rd.Port(text); err != nil {
+		return fmt.Errorf("is %q: %w", text, err)
+	}
+	return nil
 }
 
 var errNoField = errors.New("names no field of a route: write one such as timeout, cors.origins or requestHeaders.X-Env")

@@ -3,11 +3,15 @@ package labels
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
 
 // place is what a rule matches. The path is as it was written, perhaps with a / at its end.
-type place struct{ host, path string }
+type place struct {
+	host, path string
+	exact      bool // the path is no prefix
+}
 
 // ruleToken is a part of a rule: an operator, a bracket, a matcher's name or an argument.
 var ruleToken = regexp.MustCompile("^\\s*(&&|\\|\\||[(),]|[A-Za-z]+|`[^`]*`|\"[^\"]*\")")
@@ -41,7 +45,7 @@ func (p *ruleParser) next() (t string) {
 	return t
 }
 
-// parseRule returns the hosts and path prefixes that a rule matches.
+// parseRule returns the hosts and paths that a rule matches.
 func parseRule(rule string) ([]place, error) {
 	p := &ruleParser{rule}
 	out, err := p.any()
@@ -84,7 +88,7 @@ func (p *ruleParser) all() ([]place, error) {
 				if a.host != "" && b.host != "" || a.path != "" && b.path != "" {
 					return nil, fmt.Errorf("two hosts or two paths cannot apply at the same time")
 				}
-				both = append(both, place{a.host + b.host, a.path + b.path})
+				both = append(both, place{a.host + b.host, a.path + b.path, a.exact || b.exact})
 			}
 		}
 		out = both
@@ -103,8 +107,8 @@ func (p *ruleParser) one() ([]place, error) {
 	}
 	name := p.next()
 	matcher := strings.ToLower(name)
-	if matcher != "host" && matcher != "hostregexp" && matcher != "pathprefix" {
-		return nil, fmt.Errorf("only Host, HostRegexp and PathPrefix can be converted, not %q", name+p.rest)
+	if !slices.Contains([]string{"host", "hostregexp", "path", "pathprefix"}, matcher) {
+		return nil, fmt.Errorf("only Host, HostRegexp, Path and PathPrefix can be converted, not %q", name+p.rest)
 	}
 	var out []place
 	for t := p.next(); t != ")"; t = p.next() {
@@ -123,7 +127,7 @@ func (p *ruleParser) one() ([]place, error) {
 		case strings.Contains(t, "{"):
 			return nil, fmt.Errorf("a path with a pattern cannot be converted: %s", t)
 		default:
-			out = append(out, place{path: t[1 : len(t)-1]})
+			out = append(out, place{path: t[1 : len(t)-1], exact: matcher == "path"})
 		}
 	}
 	return out, nil

@@ -31,6 +31,13 @@ func (s settings) take(name string) string {
 // on is take for a switch.
 func (s settings) on(name string) bool { return strings.EqualFold(s.take(name), "true") }
 
+// always takes a switch for what the proxy always does, if it is on.
+func (s settings) always(name string) {
+	if strings.EqualFold(s[name], "true") {
+		delete(s, name)
+	}
+}
+
 func (s settings) drop(prefix string) {
 	maps.DeleteFunc(s, func(name, _ string) bool { return strings.HasPrefix(name, prefix) })
 }
@@ -63,11 +70,17 @@ func (s settings) below(prefix string) settings {
 var (
 	visitorsName = regexp.MustCompile(`web|http|secure|public|external`)
 	privateName  = regexp.MustCompile(`intern|priv|local|lan|admin|vpn`)
+	otherWord    = regexp.MustCompile(`internet|internation|balanc|land|lang|plan`) // with a private name in it
 )
+
+// isPrivate takes a name in lower case.
+func isPrivate(name string) bool {
+	return privateName.MatchString(otherWord.ReplaceAllString(name, " "))
+}
 
 func forVisitors(name string) bool {
 	name = strings.ToLower(name)
-	return visitorsName.MatchString(name) && !privateName.MatchString(name)
+	return visitorsName.MatchString(name) && !isPrivate(name)
 }
 
 func list(text string) []string {

@@ -37,7 +37,7 @@ func (rd *reader) traefik() {
 		rd.closed = true
 		return
 	}
-	if tags := list(strings.ToLower(own.take(traefikPrefix + "tags"))); slices.ContainsFunc(tags, privateName.MatchString) && rd.private("traefik.tags", tags) {
+	if tags := list(strings.ToLower(own.take(traefikPrefix + "tags"))); slices.ContainsFunc(tags, isPrivate) && rd.private("traefik.tags", tags) {
 		rd.closed = true
 		return
 	}
@@ -83,16 +83,22 @@ func (rd *reader) private(field string, proxies []string) bool {
 // notSecure matches names of entry points for http that contain the usual one for https.
 var notSecure = regexp.MustCompile(`(in|un|non?[-_]?)secure`)
 
+// forHTTPS reports whether the name of an entry point is a usual one for https.
+func forHTTPS(name string) bool {
+	return strings.Contains(notSecure.ReplaceAllString(name, ""), "secure") || strings.Contains(name, "https")
+}
+
 // routers adds the routes of all routers, and takes their labels and those of the services.
 func (rd *reader) routers(own, defined settings) {
 	var secure, plain []string
-	entryPoints := map[string]string{} // by router
+	entryPoints, onlyTLS := map[string]string{}, map[string]bool{} // by router
 	for _, name := range own.names(traefikRouter) {
 		at := traefikRouter + name + "."
 		entries := strings.ToLower(own[at+"entrypoints"])
 		entryPoints[name] = entries
 		tls := len(own.below(at+"tls")) > 0 && !strings.EqualFold(own[at+"tls"], "false")
-		if tls || strings.Contains(notSecure.ReplaceAllString(entries, ""), "secure") || strings.Contains(entries, "https") {
+		onlyTLS[name] = tls || entries != "" && !slices.ContainsFunc(list(entries), func(entry string) bool { return !forHTTPS(entry) })
+		if tls || forHTTPS(entries) {
 			secure = append(secure, name)
 		} else {
 			plain = append(plain, name)
@@ -121,6 +127,9 @@ func (rd *reader) routers(own, defined settings) {
 		case foreign:
 			later = append(later, func() { rd.place(r, places) })
 		default:
+			if onlyTLS[name] && len(r.BasicAuth) > 0 { // also without a trusted certificate, nobody is asked for a password by http
+				r.Redirect = new(true)
+			}
 			rd.place(r, places)
 		}
 	}
@@ -135,9 +144,11 @@ func (rd *reader) routers(own, defined settings) {
 		if _, known := strategies[own[at+"strategy"]]; known {
 			own.take(at + "strategy")
 		}
-		for _, done := range []string{"server.port", "sticky", "sticky.cookie", "sticky.cookie.name", "sticky.cookie.httponly", "sticky.cookie.secure"} {
+		for _, done := range []string{"server.port", "sticky", "sticky.cookie", "sticky.cookie.name", "sticky.cookie.secure"} {
 			own.take(at + done)
 		}
+		own.always(at + "sticky.cookie.httponly")
+		own.always(at + "passhostheader")
 	}
 }
 
@@ -226,7 +237,9 @@ func (rd *reader) guards(p place) bool {
 }
 
 // has reports whether all requests of a route are for the place.
-func (p place) has(r *route) bool { return covers(p.host, r.Host) && below(r.Path, p.path) }
+func (p place) has(r *route) bool {
+	return covers(p.host, r.Host) && below(r.Path, p.path) && (!p.exact || r.ExactPath && r.Path == p.path)
+}
 
 // place adds the routes of a router.
 func (rd *reader) place(r route, places []place) {

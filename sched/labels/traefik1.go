@@ -97,8 +97,8 @@ func (rd *reader) frontend1(o settings, name string, later settings) {
 	later[router+"rule"], later[router+"service"] = rule1(rule, set), name
 	later[router+"priority"] = cmp.Or(o.take("frontend.priority"), strconv.Itoa(len(rule)))
 	later[router+"entrypoints"] = o.take("frontend.entrypoints")
-	o.on("frontend.passhostheader")
-	if secure := o.on("frontend.headers.sslredirect"); o.take("frontend.redirect.entrypoint") != "" || secure {
+	o.always("frontend.passhostheader")
+	if o.take("frontend.redirect.entrypoint") != "" {
 		set("redirectscheme.scheme", "https")
 	}
 	if permanent := o.take("frontend.redirect.permanent"); o["frontend.redirect.regex"] != "" {
