@@ -215,7 +215,9 @@ func (n *Node) inherit(ctx context.Context) error {
 	}
 	n.before.Release()
 	n.replaceable.Store(true)
-	<-ctx.Done()
+	if n.ready.Await(ctx); ctx.Err() == nil { // before that its table is empty
+		n.drains.Earlier.Follow(ctx, n.drains.Routes)
+	}
 	return nil
 }
 

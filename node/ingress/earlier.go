@@ -1,7 +1,9 @@
 package ingress
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -26,6 +28,8 @@ const (
 	pathEarlierDrain    = "/drain"
 	pathEarlierStop     = "/stop"
 	pathEarlierRequests = "/requests"
+	pathEarlierTable    = "/table"
+	maxTableBytes       = 64 << 20
 	// earlierTimeout is how long such a process may take until it sends a stopping task no
 	// new requests. It has little to do.
 	earlierTimeout = time.Second
@@ -47,9 +51,24 @@ func (e Earlier) Serve(ctx context.Context, p *lb.Proxy, stop func()) error {
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST "+pathEarlierStop, func(http.ResponseWriter, *http.Request) { stop() })
+	var mu sync.Mutex
+	withdrawn := map[string]bool{} // a table that is on its way may still have these tasks
+	mux.HandleFunc("POST "+pathEarlierTable, func(w http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		table, err := readTable(http.MaxBytesReader(w, r.Body, maxTableBytes), withdrawn)
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusBadRequest)
+			return
+		}
+		p.Swap(table)
+	})
 	mux.HandleFunc("GET "+pathEarlierDrain, func(w http.ResponseWriter, r *http.Request) {
 		task := r.URL.Query().Get("task")
+		mu.Lock()
+		withdrawn[task] = true
 		p.Withdraw(task)
+		mu.Unlock()
 		_ = http.NewResponseController(w).Flush()
 		_ = p.Drained(r.Context(), task) // after an error nobody waits for the response
 	})
@@ -64,6 +83,49 @@ func (e Earlier) Serve(ctx context.Context, p *lb.Proxy, stop func()) error {
 		return err
 	}
 	return nil
+}
+
+// sentTable is a table of the proxy on its way to an earlier process.
+type sentTable struct {
+	Routes   []lb.Route   `json:"routes"`
+	Services []lb.Service `json:"services"`
+}
+
+// readTable refuses one with rules that this version does not know.
+func readTable(r io.Reader, withdrawn map[string]bool) (*lb.Table, error) {
+	var t sentTable
+	in := json.NewDecoder(r)
+	in.DisallowUnknownFields()
+	if err := in.Decode(&t); err != nil {
+		return nil, err
+	}
+	for _, s := range t.Services {
+		for i, b := range s.Backends {
+			s.Backends[i].Draining = b.Draining || withdrawn[b.ID]
+		}
+	}
+	return lb.NewTable(t.Routes, t.Services)
+}
+
+// Follow gives these processes each table that routes makes, until ctx ends. Requests that a pause
+// holds there need it: to learn that the pause is over, and which instances there are then.
+func (e Earlier) Follow(ctx context.Context, routes *Routes) {
+	for {
+		_, swapped := routes.current()
+		e.each(func(c *http.Client) {
+			table := routes.Proxy.Table()
+			body, _ := json.Marshal(sentTable{table.Routes(), table.Services()}) // never fails
+			c.Timeout = earlierTimeout
+			if resp, err := c.Post("http://earlier"+pathEarlierTable, "application/json", bytes.NewReader(body)); err == nil { // else it keeps its table
+				resp.Body.Close()
+			}
+		})
+		select {
+		case <-swapped:
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 // withdraw has these processes send a task no new requests. drained returns when none

@@ -6,10 +6,13 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"appliance/lb"
+	"appliance/raft/model"
 )
 
 // A process that another one has replaced sends a stopping task nothing new, and says when
@@ -75,4 +78,49 @@ func TestEarlierProcessesFinishTheirRequests(t *testing.T) {
 		t.Error(err)
 	}
 	e.withdraw(t.Context(), "a")()
+}
+
+// A pause is for replacing instances, and may outlast the process in which requests wait.
+func TestHeldRequestsOfEarlierProcessesGoOn(t *testing.T) {
+	app := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer app.Close()
+	table := func(pause *model.Pause, tasks ...string) *lb.Table {
+		web := lb.Service{Name: "web"}
+		for _, id := range tasks {
+			web.Backends = append(web.Backends, lb.Backend{ID: id, Addr: app.Listener.Addr().String()})
+		}
+		rules := &model.Route{Timeout: new(model.Duration(time.Minute)), CORS: &model.CORS{Origins: []string{"*"}}}
+		out, err := lb.NewTable([]lb.Route{{Host: "*", Service: "web", Pause: pause, Rules: rules, Options: lb.Options{ShowBackend: true}}}, []lb.Service{web})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return out
+	}
+	quiet := lb.Config{Log: slog.New(slog.DiscardHandler)}
+	old, routes, e := lb.New(quiet), &Routes{Proxy: lb.New(quiet)}, Earlier{Dir: t.TempDir()}
+	paused := table(&model.Pause{Until: time.Now().Add(time.Hour)}, "a")
+	old.Swap(paused)
+	routes.swap(paused, 1)
+	ctx, end := context.WithTimeout(t.Context(), time.Minute)
+	var parts sync.WaitGroup
+	defer parts.Wait()
+	defer end()
+	parts.Go(func() { _ = e.Serve(ctx, old, nil) })
+	for entries, _ := os.ReadDir(e.Dir); len(entries) == 0; entries, _ = os.ReadDir(e.Dir) {
+		time.Sleep(time.Millisecond)
+	}
+	parts.Go(func() { e.Follow(ctx, routes) })
+	e.withdraw(ctx, "a")()
+	next := table(nil, "a", "b") // made before a was to stop
+	defer time.AfterFunc(50*time.Millisecond, func() { routes.swap(next, 2) }).Stop()
+	for range 4 {
+		w := httptest.NewRecorder()
+		old.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/", nil))
+		if got := w.Header().Get("X-Appliance-Backend"); got != "b" {
+			t.Fatalf("%d from %q", w.Code, got)
+		}
+	}
+	if _, err := readTable(strings.NewReader(`{"routes":[{"host":"*","service":"web","rules":{"laterGuard":true}}]}`), nil); err == nil {
+		t.Error("a rule of a later version is ignored")
+	}
 }
