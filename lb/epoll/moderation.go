@@ -9,10 +9,10 @@ import (
 
 const (
 	// pause is how long a loop lets events collect. The kernel adds up to 50 µs, see PR_SET_TIMERSLACK(2const).
-	pause = 40 * time.Microsecond
+	pause = 80 * time.Microsecond
 	// A loop pauses after a round with fewer than smallRound events, if in the last period they came
 	// with denseGap between them or less, and from manySockets or more.
-	smallRound  = 16
+	smallRound  = 32
 	denseGap    = 25 * time.Microsecond
 	manySockets = 64
 )
