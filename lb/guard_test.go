@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -286,6 +287,32 @@ func TestExactPaths(t *testing.T) {
 		}
 		if got != want {
 			t.Errorf("%s: %s, want %s", path, got, want)
+		}
+	}
+}
+
+func TestNoOtherSpellingGetsAroundAnExactPath(t *testing.T) {
+	b, _ := backend(t, "a", named("a"))
+	for path, targets := range map[string][]string{
+		"/":     {"/", "http://app", "http://app?x", "/.", "/x/..", "/%2e", "//"},
+		"/dir":  {"/dir", "/dir/", "/dir//", "/dir/.", "/DIR/", "/dir/;x"},
+		"/dir/": {"/dir/", "/dir", "/dir/.", "/dir/x/..", "/dir//"},
+	} {
+		in := startIngress(t, Server{})
+		tab, err := NewTable([]Route{{Host: "app", Service: "svc"},
+			{Host: "app", PathPrefix: path, Service: "svc", Rules: &model.Route{ExactPath: true, AllowIPs: []string{"192.0.2.1"}}}},
+			[]Service{{Name: "svc", Backends: []Backend{b}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		in.Swap(tab)
+		for _, target := range append(targets, "/dir/open") {
+			w := httptest.NewRecorder()
+			r := httptest.NewRequest("GET", target, nil)
+			r.Host, r.RemoteAddr = "app", "192.0.2.2:1"
+			if in.ServeHTTP(w, r); (w.Code == 200) != (target == "/dir/open") {
+				t.Errorf("%s beside %s: %d", target, path, w.Code)
+			}
 		}
 	}
 }

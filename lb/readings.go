@@ -18,7 +18,7 @@ const (
 // gets /x/../admin as it came, although that is not below /admin here. The path is that of the
 // request, with its escapes; found is its route.
 func (t *Table) evades(host, path string, found *Route) bool {
-	if !odd(path) && !t.capitals || !t.ruled(host) {
+	if !odd(path) && !t.wary || !t.ruled(host) {
 		return false
 	}
 	all, ok := readings(path)
@@ -33,9 +33,20 @@ func (t *Table) evades(host, path string, found *Route) bool {
 			if (other.ruled() || found.ruled()) && !strings.EqualFold(other.name, found.name) {
 				return true
 			}
+			if twin, _ := t.match(host, otherEnd(p), fold); twin.exact() && found.Rules.Bypasses(twin.Rules) {
+				return true
+			}
 		}
 		return false
 	})
+}
+
+// otherEnd adds a slash to a path, or removes its last one: many frameworks take both for the same.
+func otherEnd(path string) string {
+	if rest, ok := strings.CutSuffix(path, "/"); ok {
+		return rest
+	}
+	return path + "/"
 }
 
 // rewrittenReadings returns the paths of requests that the app may take the rewritten path for. ok is false if that is
@@ -167,6 +178,9 @@ func withoutDots(path string) string {
 		case part != ".":
 			out = append(out, part)
 		}
+	}
+	if strings.HasSuffix(path, "/.") || strings.HasSuffix(path, "/..") {
+		out = append(out, "")
 	}
 	return strings.Join(out, "/")
 }

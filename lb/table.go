@@ -12,7 +12,7 @@ type Table struct {
 	hosts    map[string][]Route // per host, longest path prefix first, and of equal ones the exact one
 	services map[string]Service
 	names    []string // hosts, sorted
-	capitals bool     // a path prefix has some
+	wary     bool     // any path may be taken for that of another route: one has capitals, or is exact and guarded
 }
 
 // NewTable validates and indexes routes and services. It keeps no reference to
@@ -51,7 +51,7 @@ func NewTable(routes []Route, services []Service) (*Table, error) {
 			}
 		}
 		t.hosts[r.Host] = append(t.hosts[r.Host], r)
-		t.capitals = t.capitals || strings.ToLower(r.PathPrefix) != r.PathPrefix
+		t.wary = t.wary || strings.ToLower(r.PathPrefix) != r.PathPrefix || r.exact() && r.Rules.Guarded()
 	}
 	for h, rs := range t.hosts {
 		slices.SortFunc(rs, func(a, b Route) int { return cmp.Or(len(b.PathPrefix)-len(a.PathPrefix), len(b.name)-len(a.name)) })
@@ -69,7 +69,7 @@ func (t *Table) Match(host, path string) (Route, bool) { return t.match(host, pa
 // match is Match. With fold, capital letters are the same as small ones.
 func (t *Table) match(host, path string, fold bool) (r Route, ok bool) {
 	t.each(host, func(routes []Route) bool {
-		r, ok = matchPath(routes, path, fold)
+		r, ok = matchPath(routes, cmp.Or(path, "/"), fold) // a URL may lack its path
 		return ok
 	})
 	return r, ok

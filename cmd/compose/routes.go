@@ -94,8 +94,7 @@ func (c *converter) traefikHas(option *regexp.Regexp) bool {
 	return false
 }
 
-// guarded reports whether a route has a login or a list of addresses.
-func guarded(r model.Route) bool { return routing.Bypasses(&model.Route{}, &r) }
+func guarded(r model.Route) bool { return r.Guarded() }
 
 // choosePorts gives routes whose labels name no port the lowest one for TCP, as Traefik does.
 func (s *Service) choosePorts() {

@@ -112,15 +112,23 @@ func readTable(r io.Reader, withdrawn map[string]bool) (*lb.Table, error) {
 func (e Earlier) Follow(ctx context.Context, routes *Routes) {
 	for {
 		_, swapped := routes.current()
+		var again <-chan time.Time
 		e.each(func(c *http.Client) {
 			table := routes.Proxy.Table()
 			body, _ := json.Marshal(sentTable{table.Routes(), table.Services()}) // never fails
 			c.Timeout = earlierTimeout
-			if resp, err := c.Post("http://earlier"+pathEarlierTable, "application/json", bytes.NewReader(body)); err == nil { // else it keeps its table
-				resp.Body.Close()
+			resp, err := c.Post("http://earlier"+pathEarlierTable, "application/json", bytes.NewReader(body))
+			if err != nil {
+				again = time.After(earlierTimeout)
+				return
+			}
+			defer resp.Body.Close()
+			if resp.StatusCode != http.StatusOK {
+				routes.Log.Debug("an earlier process keeps its routes", "status", resp.Status)
 			}
 		})
 		select {
+		case <-again:
 		case <-swapped:
 		case <-ctx.Done():
 			return

@@ -97,7 +97,7 @@ func TestHeldRequestsOfEarlierProcessesGoOn(t *testing.T) {
 		return out
 	}
 	quiet := lb.Config{Log: slog.New(slog.DiscardHandler)}
-	old, routes, e := lb.New(quiet), &Routes{Proxy: lb.New(quiet)}, Earlier{Dir: t.TempDir()}
+	old, routes, e := lb.New(quiet), &Routes{Proxy: lb.New(quiet), Log: quiet.Log}, Earlier{Dir: t.TempDir()}
 	paused := table(&model.Pause{Until: time.Now().Add(time.Hour)}, "a")
 	old.Swap(paused)
 	routes.swap(paused, 1)

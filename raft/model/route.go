@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 )
@@ -118,6 +119,18 @@ func (r *Route) Place() string {
 		return strings.ToLower(r.Host) + cmp.Or(r.Path, "/") + "$"
 	}
 	return strings.ToLower(r.Host) + strings.TrimRight(r.Path, "/")
+}
+
+// Guarded reports whether a route has a login or a list of addresses.
+func (r *Route) Guarded() bool { return len(r.BasicAuth)+len(r.AllowIPs)+len(r.DenyIPs) > 0 }
+
+// Bypasses reports whether a route lacks a login or a list of addresses that another one has. r may be nil.
+func (r *Route) Bypasses(guarded *Route) bool {
+	if r == nil {
+		return guarded.Guarded()
+	}
+	lacks := func(have, want []string) bool { return len(want) > 0 && !slices.Equal(have, want) }
+	return lacks(r.BasicAuth, guarded.BasicAuth) || lacks(r.AllowIPs, guarded.AllowIPs) || lacks(r.DenyIPs, guarded.DenyIPs)
 }
 
 // Plain reports whether a route does nothing but forward requests, and send visitors to https.

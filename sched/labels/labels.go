@@ -162,18 +162,12 @@ func (rd *reader) add(r route, at place) bool {
 	r.Redirect = first.Redirect
 	bare := model.Route{Host: r.Host, Path: r.Path, ExactPath: r.ExactPath, Port: r.Port, Redirect: r.Redirect, HSTS: r.HSTS}
 	switch {
-	case Bypasses(&first.Route, &r.Route) && (r.https || !first.https || r.priority == 0): // else the same is open by https in Traefik, too
+	case first.Bypasses(&r.Route) && (r.https || !first.https || r.priority == 0): // else the same is open by https in Traefik, too
 		rd.refuse("the routes %s and %s are both for %s%s, but let in different visitors: remove one", first.name, r.name, r.Host, r.Path)
 	case !reflect.DeepEqual(r.Route, bare) && !reflect.DeepEqual(r.Route, first.Route), r.Port != first.Port && r.Port != AnyPort && first.Port != AnyPort:
 		rd.warn("the route %s has no effect: %s%s has another one already", r.name, r.Host, r.Path)
 	}
 	return true
-}
-
-// Bypasses reports whether a route lacks a login or a list of addresses that another one has.
-func Bypasses(open, guarded *model.Route) bool {
-	lacks := func(have, want []string) bool { return len(want) > 0 && !slices.Equal(have, want) }
-	return lacks(open.BasicAuth, guarded.BasicAuth) || lacks(open.AllowIPs, guarded.AllowIPs) || lacks(open.DenyIPs, guarded.DenyIPs)
 }
 
 // compare looks for requests that the other proxy gives to a route with a login or a list of addresses,
@@ -182,7 +176,7 @@ func (rd *reader) compare(guarded *route) {
 	for i := range rd.routes {
 		open := &rd.routes[i]
 		samePort := open.Port == guarded.Port || open.Port == AnyPort || guarded.Port == AnyPort
-		if !samePort || !Bypasses(&open.Route, &guarded.Route) || !covers(open.Host, guarded.Host) && !covers(guarded.Host, open.Host) {
+		if !samePort || !open.Bypasses(&guarded.Route) || !covers(open.Host, guarded.Host) && !covers(guarded.Host, open.Host) {
 			continue
 		}
 		wins := !covers(open.Host, guarded.Host) || open.Host == guarded.Host && (open.ExactPath || len(open.Path) > len(guarded.Path))

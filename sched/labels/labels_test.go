@@ -110,6 +110,8 @@ func TestRoutesOfLabels(t *testing.T) {
 		{"the same in version 1", "traefik.frontend.entryPoints=https\ntraefik.frontend.auth.basic=me:x", `{"host":"app-test","redirect":true,"basicAuth":["me:x"]}`, ""},
 		{"a router for http redirects its own places", "R.a.rule=Host('a', 'b')\nR.a.tls=true\nR.b.rule=Host('a')\nR.b.middlewares=m\nM.m.redirectscheme.scheme=https",
 			`{"host":"a","redirect":true},{"host":"b"}`, ""},
+		{"a router for all entry points keeps its login", "R.a.rule=Host('a')\nR.a.entrypoints=websecure\nR.b.rule=Host('a') && PathPrefix('/b/')\nR.b.middlewares=m,login\nM.m.headers.sslredirect=true",
+			`{"host":"a"},{"host":"a","path":"/b","redirect":true,"basicAuth":["me:x"]}`, ""},
 		{"a login for both", "R.a.entrypoints=web,websecure\nR.a.middlewares=login", `{"host":"app-test","basicAuth":["me:x"]}`, ""},
 		{"a redirect among headers", "R.a.middlewares=m\nM.m.headers.SSLRedirect=true", `{"host":"app-test","redirect":true}`, ""},
 		{"the same in version 1", "traefik.frontend.headers.SSLRedirect=true", `{"host":"app-test","redirect":true}`, ""},

@@ -110,7 +110,7 @@ func (rd *reader) routers(own, defined settings) {
 	for i, name := range slices.Concat(secure, plain) {
 		r := route{name: name, https: i < len(secure)}
 		places, foreign := rd.router(own, defined, &r)
-		sure := foreign || !r.https && len(secure) > 0
+		sure := foreign || !r.https && len(secure) > 0 && (entryPoints[name] != "" || !r.Guarded()) // without entry points it is for all
 		// No label says which routers are for https if their entry point has that setting.
 		maybe := !r.https && differ && entryPoints[name] != "" && len(r.BasicAuth)+len(r.AllowIPs) == 0
 		switch {

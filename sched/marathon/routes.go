@@ -94,7 +94,12 @@ func groups(spec *model.AppSpec) map[string]string {
 // from visitors. Labels replace that if they change, and then name a host or disable the app.
 func keepRoutes(spec, old *model.AppSpec, read *labels.Result) (faults []string) {
 	was, before := old.Published(), readLabels(old).Routes
-	byLabels := sameJSON(was, before)
+	byLabels := slices.EqualFunc(was, before, func(a, b model.Route) bool {
+		if a.Redirect == nil && old.Marathon != nil { // older versions found fewer redirects in labels
+			a.Redirect = b.Redirect
+		}
+		return sameJSON(a, b)
+	})
 	switch {
 	case len(was) == 0:
 		byLabels = byLabels && old.Marathon != nil && len(old.Ports) > 0

@@ -144,6 +144,14 @@ func TestRoutesOfOlderVersionsInAnyGroupFollowTheirLabels(t *testing.T) {
 	}
 }
 
+func TestRoutesOfOlderVersionsGetTheirRedirect(t *testing.T) {
+	spec := labeled(t, `"traefik.frontend.rule":"Host:a","traefik.frontend.entryPoints":"https","traefik.frontend.headers.SSLRedirect":"true"`)
+	spec.Routes = []model.Route{{Host: "a"}}
+	r := currentRig(t)
+	r.Deploy(t, *spec)
+	r.put(`{"cpus":0.2}`, `[{"host":"a","redirect":true}]`, "")
+}
+
 // labeled returns the spec of an app with labels, without the routes that they stand for.
 func labeled(t *testing.T, labels string) *model.AppSpec {
 	t.Helper()
