@@ -15,6 +15,7 @@ import (
 	"appliance/discovery/gossip"
 	"appliance/lb"
 	"appliance/lb/certs"
+	"appliance/lb/vip"
 	"appliance/node/access"
 	"appliance/node/agent"
 	"appliance/node/api"
@@ -328,7 +329,7 @@ func (n *Node) openIngress(context.Context) (err error) {
 	})
 	// Before the port is open: New may remove the address, which breaks its connections.
 	n.vip, err = virtualip.New(virtualip.Config{Node: n.cfg, Store: n.store, Proposer: n.proposer, Members: n.members,
-		Ready: n.ready.Await, Continues: n.before != nil, Serves: func() bool { return front == nil || front.Serves() },
+		Ready: n.ready.Await, Continues: n.before != nil, Health: func() vip.Health { return front.Health() },
 		Report: n.watchdogs.Down, Log: n.log})
 	if err != nil || !n.cfg.Ingress {
 		return err

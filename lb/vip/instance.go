@@ -42,10 +42,10 @@ type Instance struct {
 	Every     time.Duration  // how often a holder really sends adverts, default Interval; see Gone
 	Addresses []netip.Prefix // with the prefix length of the link
 	NoPreempt bool           // a node of higher priority does not take over from a healthy one
-	// Health reports whether this node's proxy serves. It is called every Interval
-	// and must not block. While it returns false, the node yields to healthy ones.
-	// nil means healthy.
-	Health func() bool
+	// Health reports how well this node's proxy serves. It is called every Interval
+	// and must not block. The node yields to those that serve better.
+	// nil means that it serves.
+	Health func() Health
 	// Gone reports whether the process or the machine of a holder has ended, within a few
 	// tens of milliseconds. It is called when the holder is silent for more than Every. If
 	// the answer is not known, or Gone is nil, only the silence counts.

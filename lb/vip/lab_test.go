@@ -59,13 +59,16 @@ func runNode() {
 	failure := make(chan os.Signal, 1)
 	signal.Notify(failure, syscall.SIGUSR1)
 	failed := false
-	i.Health = func() bool {
+	i.Health = func() Health {
 		select {
 		case <-failure:
 			failed = !failed
 		default:
 		}
-		return !failed
+		if failed {
+			return Fails
+		}
+		return Serves
 	}
 	if i.Previous == "" { // else another process has the port
 		go echo(ctx)

@@ -23,7 +23,8 @@ const (
 func (p Phase) Holds() bool { return p == Active || p == Leaving }
 
 // impaired is the highest priority of a node whose proxy does not serve. A
-// healthy backup takes over from such a node even where preemption is off.
+// healthy backup takes over from such a node even where preemption is off. Nodes
+// that serve a part have exactly this one, and take over from lower ones.
 const impaired = 10
 
 // Settings of the state machine.
@@ -37,10 +38,20 @@ type Settings struct {
 	Fenced   bool // only the owner of the lease may hold the addresses
 }
 
+// Health is how well a node's proxy serves. The addresses go to a node with the best one.
+type Health int
+
+// The degrees of health, from the best one.
+const (
+	Serves Health = iota
+	ServesPart
+	Fails
+)
+
 // State of an instance. Step returns the next one.
 type State struct {
 	Phase          Phase
-	Impaired       bool          // the node's proxy does not serve
+	Health         Health        // of the node's proxy
 	Wake           time.Time     // when to call Step with Tick
 	HolderInterval time.Duration // advert interval of the current holder
 	LastStep       time.Time     // time of the latest Step
@@ -80,6 +91,7 @@ const (
 	Received               // a peer's advert, of our VRID
 	Unhealthy              // the proxy stopped serving
 	Healthy                // the proxy serves again
+	Limited                // the proxy serves a part
 	Granted                // this node has the lease until Until
 	Denied                 // another node has the lease
 	LeaseError             // the lease service did not answer
@@ -92,7 +104,7 @@ const (
 )
 
 func (k Kind) String() string {
-	return [...]string{"tick", "link up", "link down", "advert received", "proxy unhealthy", "proxy healthy", "lease granted", "lease denied", "lease error", "holder gone", "holder late", "fault", "stop", "previous process held it", "another process continues"}[k]
+	return [...]string{"tick", "link up", "link down", "advert received", "proxy unhealthy", "proxy healthy", "proxy limited", "lease granted", "lease denied", "lease error", "holder gone", "holder late", "fault", "stop", "previous process held it", "another process continues"}[k]
 }
 
 // An Action is to be carried out by the caller of Step, in order.
@@ -126,8 +138,11 @@ const announceEvery = 10 * time.Second
 // priority is the node's current priority, reduced while its proxy does not
 // serve.
 func (c Settings) priority(s State) uint8 {
-	if s.Impaired {
-		return max(1, c.Priority/25)
+	switch s.Health {
+	case Fails:
+		return min(max(1, c.Priority/25), impaired-1)
+	case ServesPart:
+		return impaired
 	}
 	return c.Priority
 }
@@ -231,8 +246,12 @@ func Step(c Settings, s State, e Event, now time.Time) (State, []Action) {
 
 func (c Settings) step(s State, e Event, now time.Time) (State, []Action) {
 	switch e.Kind {
-	case Unhealthy, Healthy:
-		s.Impaired = e.Kind == Unhealthy
+	case Healthy:
+		s.Health = Serves
+	case Limited:
+		s.Health = ServesPart
+	case Unhealthy:
+		s.Health = Fails
 	case LinkUp:
 		if s.Phase == Down {
 			return c.backup(s, now), nil
@@ -287,7 +306,7 @@ func (c Settings) step(s State, e Event, now time.Time) (State, []Action) {
 
 func (c Settings) backup(s State, now time.Time) State {
 	s.Phase, s.HolderInterval, s.rechecked, s.gone, s.askAt = Backup, c.Interval, false, false, time.Time{}
-	if c.Priority == 255 && !s.Impaired {
+	if c.Priority == 255 && s.Health == Serves {
 		return c.wait(s, now)
 	}
 	return c.wait(s, now.Add(c.MasterDown(s)))
@@ -468,7 +487,7 @@ func (c Settings) received(s State, e Event, now time.Time) (State, []Action) {
 	case Backup, Claiming:
 		s.HolderInterval, s.rechecked, s.askAt = e.Advert.Interval, false, now.Add(c.suspicion(s))
 		switch {
-		case theirs == 0, theirs <= impaired && mine > impaired:
+		case theirs == 0, theirs <= impaired && mine >= impaired && mine > theirs:
 			s.askAt = time.Time{} // it wants to be replaced
 			if soon := now.Add(c.skew(s) + c.stagger(c.Interval)); s.Phase == Backup && soon.Before(s.downAt) {
 				return c.wait(s, soon), nil

@@ -224,7 +224,7 @@ func TestElection(t *testing.T) {
 		}
 		for range rapid.IntRange(0, 12).Draw(t, "faults") {
 			p := w.peers[rapid.IntRange(0, len(w.peers)-1).Draw(t, "who")]
-			switch rapid.IntRange(0, 6).Draw(t, "what") {
+			switch rapid.IntRange(0, 7).Draw(t, "what") {
 			case 0:
 				p.cut = !p.cut
 			case 1:
@@ -240,6 +240,8 @@ func TestElection(t *testing.T) {
 				w.step(p, Event{Kind: Tick}) // the first event of a resumed process
 			case 6:
 				w.step(p, Event{Kind: Fault})
+			case 7:
+				w.step(p, Event{Kind: Limited})
 			}
 			w.run(time.Duration(rapid.IntRange(0, 800).Draw(t, "ms")) * time.Millisecond)
 		}
@@ -325,6 +327,29 @@ func TestGoneHolderIsReplacedAtOnce(t *testing.T) {
 		}
 		if holders != 1 {
 			t.Fatalf("%d new holders", holders)
+		}
+	}
+}
+
+// Without preemption the holder changes only for one that serves better.
+func TestHealthierNodeTakesOver(t *testing.T) {
+	kinds := []Kind{Healthy, Limited, Unhealthy}
+	for holder, its := range kinds {
+		for backup, other := range kinds {
+			w := &world{now: epoch}
+			for i := range 2 {
+				w.peers = append(w.peers, &peer{c: Settings{Source: netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}), Interval: time.Second, Every: time.Second, Priority: uint8(100 + 154*i)}})
+			}
+			for _, p := range w.peers {
+				w.step(p, Event{Kind: LinkUp})
+				w.run(5 * time.Second)
+			}
+			w.step(w.peers[1], Event{Kind: other})
+			w.step(w.peers[0], Event{Kind: its})
+			w.run(5 * time.Second)
+			if moves := backup < holder; w.peers[0].holds == moves || w.peers[1].holds != moves {
+				t.Errorf("holder: %v, holds %v; backup: %v, holds %v", its, w.peers[0].holds, other, w.peers[1].holds)
+			}
 		}
 	}
 }

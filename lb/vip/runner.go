@@ -91,7 +91,7 @@ func (r *runner) run(ctx context.Context) error {
 		case <-wake.C:
 			r.step(Event{Kind: Tick})
 		case e := <-r.events:
-			r.yields = r.yields && e.Kind != Unhealthy
+			r.yields = r.yields && e.Kind != Unhealthy && e.Kind != Limited
 			r.step(e)
 		case u, ok := <-links:
 			if !ok {
@@ -142,11 +142,12 @@ func (r *runner) linkChanged(u netlink.LinkUpdate) error {
 // checkHealth calls Health and refreshes the addresses' lifetime in the kernel.
 func (r *runner) checkHealth() {
 	if r.Health != nil {
-		switch ok := r.Health(); {
-		case ok && r.state.Impaired:
-			r.step(Event{Kind: Healthy})
-		case !ok && !r.state.Impaired && !r.yields:
-			r.yield(Unhealthy)
+		kinds := [...]Kind{Serves: Healthy, ServesPart: Limited, Fails: Unhealthy}
+		switch h := r.Health(); {
+		case h < r.state.Health:
+			r.step(Event{Kind: kinds[h]})
+		case h > r.state.Health && !r.yields:
+			r.yield(kinds[h])
 		}
 	}
 	// Step must detect a stall before an address is refreshed.
@@ -366,7 +367,7 @@ func (i *Instance) shares(addrs []netip.Addr) bool {
 
 func (r *runner) publish(was Phase, e Event, failed error) {
 	r.mu.Lock()
-	r.status.Name, r.status.Impaired = r.Name, r.state.Impaired
+	r.status.Name, r.status.Impaired = r.Name, r.state.Health != Serves
 	r.status.Holder = r.holder
 	if r.state.Phase.Holds() {
 		r.status.Holder = r.set.Source

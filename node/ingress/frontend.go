@@ -59,7 +59,7 @@ type Frontend struct {
 	ready    atomic.Bool // Ready has returned without an error
 	draining atomic.Bool
 	secure   atomic.Int32 // above 0: it serves HTTPS
-	deaf     atomic.Bool  // see Serves
+	deaf     atomic.Bool  // see Health
 }
 
 const (
@@ -117,12 +117,21 @@ func (f *Frontend) serveTLS(ctx context.Context, ln net.Listener) error {
 	return (&lb.Server{Handler: f, Proxy: f.Proxy, TLS: ln, Moved: f.VIP.Moved, GetCertificate: f.Certs.GetCertificate, Log: f.Log}).Run(ctx)
 }
 
-// Serves reports whether visitors get answers. Port 80 may be open without that, if the
-// process has no file descriptors, or as many connections as it may have, or lacks port 443.
-// The public ports of apps do not count: with one that is taken everywhere, no node would be better than another.
-func (f *Frontend) Serves() bool { return !f.deaf.Load() && !f.Ports.lacksHTTPS.Load() }
+// Health reports whether visitors get answers. Port 80 may be open without that, if the
+// process has no file descriptors, or as many connections as it may have. A node that cannot
+// open port 443 or a public port serves a part. f may be nil.
+func (f *Frontend) Health() vip.Health {
+	switch {
+	case f == nil:
+	case f.deaf.Load():
+		return vip.Fails
+	case f.Ports.lacks.Load():
+		return vip.ServesPart
+	}
+	return vip.Serves
+}
 
-// check updates Serves until ctx ends.
+// check updates Health until ctx ends.
 func (f *Frontend) check(ctx context.Context, port net.Addr) {
 	for failed := 0; ctx.Err() == nil; {
 		err := ask(ctx, port)

@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"appliance/lb"
+	"appliance/lb/vip"
 	"appliance/raft/command"
 )
 
@@ -138,18 +139,18 @@ func TestHTTPS(t *testing.T) {
 		t.Error(p)
 	}
 	expect("http://shop.example.com/", "http") // a redirect would lead to the other program
-	serves := func(want bool) {
+	serves := func(want vip.Health) {
 		t.Helper()
-		for end := time.Now().Add(publicPortsEvery); front.Serves() != want; time.Sleep(time.Millisecond) {
+		for end := time.Now().Add(publicPortsEvery); front.Health() != want; time.Sleep(time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("may keep the virtual address: %v", !want)
+				t.Fatalf("health %d, want %d", front.Health(), want)
 			}
 		}
 	}
-	serves(false)
+	serves(vip.ServesPart)
 	taken.Close()
 	expect("https://shop.example.com/", "https")
-	serves(true)
+	serves(vip.Serves)
 	expect("http://shop.example.com/x", "308 https://shop.example.com/x")
 	expect("http://shop.example.com/.well-known/acme-challenge/1", "proof")
 	expect("http://shop-test/", "http")

@@ -71,7 +71,7 @@ type PublicPorts struct {
 	Report func(part, why, fix string) // reports a part that does not work; empty why: it works
 	Log    *slog.Logger
 
-	lacksHTTPS atomic.Bool // the port for HTTPS cannot be opened
+	lacks atomic.Bool // a port cannot be opened
 }
 
 // Run serves until ctx ends.
@@ -119,7 +119,7 @@ func (srv *PublicPorts) Run(ctx context.Context) error {
 			failed[p] = why != ""
 			srv.Report(p.String(), why, fix)
 		}
-		srv.lacksHTTPS.Store(failed[https] && want[https] == routed)
+		srv.lacks.Store(len(running) < len(want))
 		srv.Sockets.Forget() // ports of apps that were removed while this process took over
 		wait, cancel := context.WithTimeout(ctx, publicPortsEvery)
 		_ = snap.Wait(wait, state.Apps.Name, state.Releases.Name)

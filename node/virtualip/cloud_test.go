@@ -77,7 +77,7 @@ func newNodeAt(t *testing.T, level int, role model.Role, address, script string)
 	cfg, quiet := config.Config{ID: "own", Name: "own", Role: role, Advertise: ownAddr, Ingress: true, VIP: address, Data: t.TempDir()}, slog.New(slog.DiscardHandler)
 	var err error
 	n.Candidate, err = New(Config{Node: cfg, Store: n.cluster.Store, Proposer: n.cluster, Members: membership.New(cfg, n.cluster.Store, quiet), Log: quiet,
-		Ready: func(context.Context) {}, Serves: func() bool { return true }, Report: func(part, why, _ string) { n.broken.Store(part, why) }})
+		Ready: func(context.Context) {}, Health: func() vip.Health { return vip.Serves }, Report: func(part, why, _ string) { n.broken.Store(part, why) }})
 	if err != nil {
 		t.Fatal(err)
 	}

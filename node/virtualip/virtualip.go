@@ -66,7 +66,7 @@ type Config struct {
 	Proposer command.Proposer
 	Members  *membership.Members
 	Ready    func(context.Context)       // returns when this node has the state of the cluster, or ctx ends
-	Serves   func() bool                 // reports whether visitors get answers from this node
+	Health   func() vip.Health           // reports whether visitors get answers from this node
 	Report   func(part, why, fix string) // reports a broken part to the doctor, or with an empty why that it works
 	// Continues: another process of this node may hold the VIP. It keeps it until Elect
 	// is called, see Continue.
@@ -156,7 +156,7 @@ func (c *Candidate) router(address string, p priorities) (*router, error) {
 	r := &router{addr: addr, Instance: &vip.Instance{
 		Name: addr.String(), Interface: link, VRID: vrid, Priority: p.least + own[len(own)-1]%p.spread, NoPreempt: true,
 		Interval: interval, Every: every, Addresses: []netip.Prefix{prefix},
-		Health: c.healthy, Log: c.Log,
+		Health: c.health, Log: c.Log,
 		Gone: func(ctx context.Context, holder netip.Addr) (gone, known bool) { return c.gone(ctx, holder, link) },
 	}}
 	return r, c.useHook(r, p)
@@ -173,10 +173,12 @@ func placeOf(addr netip.Addr, networks []netip.Prefix, cloud bool) (p netip.Pref
 	return netip.PrefixFrom(addr, addr.BitLen()), cloud
 }
 
-// healthy reports whether this node should hold the VIP if others can, too.
-func (c *Candidate) healthy() bool {
-	self := state.Nodes.Get(c.Store.Snapshot(), c.Node.ID)
-	return c.Serves() && (self == nil || !self.Drain && self.Status != model.NodeLeft)
+// health reports whether this node should hold the VIP if others can, too.
+func (c *Candidate) health() vip.Health {
+	if self := state.Nodes.Get(c.Store.Snapshot(), c.Node.ID); self != nil && (self.Drain || self.Status == model.NodeLeft) {
+		return vip.Fails
+	}
+	return c.Health()
 }
 
 // gone reports whether the holder of the VIP has ended, which sends adverts from an address
