@@ -33,7 +33,7 @@ func (t *Table) evades(host, path string, found *Route) bool {
 			if (other.ruled() || found.ruled()) && !strings.EqualFold(other.name, found.name) {
 				return true
 			}
-			if twin, _ := t.match(host, otherEnd(p), fold); twin.exact() && found.Rules.Bypasses(twin.Rules) {
+			if twin, _ := t.match(host, otherEnd(p), fold); twin.exact() && !found.exact() && found.Rules.Bypasses(twin.Rules) {
 				return true
 			}
 		}

@@ -181,7 +181,7 @@ func (rd *reader) compare(guarded *route) {
 		}
 		wins := !covers(open.Host, guarded.Host) || open.Host == guarded.Host && (open.ExactPath || len(open.Path) > len(guarded.Path))
 		switch {
-		case wins && open.priority != 0 && guarded.priority > open.priority && (open.takes(guarded.Path) || guarded.takes(open.Path)):
+		case wins && open.priority != 0 && guarded.priority > open.priority && (open.takes(guarded.Path) || guarded.takes(open.Path) || guarded.text && strings.HasPrefix(open.Path, guarded.Path)):
 			rd.unsupported("traefik.priority", ": Traefik prefers the router %s, but here the exact host and then the longest path count, so %s%s would be without its protection. Give %s the same middlewares, or a higher priority",
 				guarded.name, open.Host, max(open.Path, guarded.Path), open.name)
 		case guarded.text && open.Path != guarded.Path && open.takes(guarded.Path):

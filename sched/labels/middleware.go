@@ -229,9 +229,6 @@ func convertHeaders(o settings, r *model.Route) error {
 			}
 		}
 	}
-	if o.on("sslredirect") {
-		r.Redirect = new(true)
-	}
 	if origins := slices.Concat(list(o.take("accesscontrolalloworiginlist")), list(o.take("accesscontrolalloworigin"))); len(origins) > 0 {
 		r.CORS = &model.CORS{Origins: origins, Methods: anyName(list(o.take("accesscontrolallowmethods"))), Headers: anyName(list(o.take("accesscontrolallowheaders"))),
 			Expose: list(o.take("accesscontrolexposeheaders"))}

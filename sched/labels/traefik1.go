@@ -98,7 +98,7 @@ func (rd *reader) frontend1(o settings, name string, later settings) {
 	later[router+"priority"] = cmp.Or(o.take("frontend.priority"), strconv.Itoa(len(rule)))
 	later[router+"entrypoints"] = o.take("frontend.entrypoints")
 	o.always("frontend.passhostheader")
-	if o.take("frontend.redirect.entrypoint") != "" {
+	if secure := o.on("frontend.headers.sslredirect"); o.take("frontend.redirect.entrypoint") != "" || secure {
 		set("redirectscheme.scheme", "https")
 	}
 	if permanent := o.take("frontend.redirect.permanent"); o["frontend.redirect.regex"] != "" {
