@@ -43,9 +43,9 @@ type Health int
 
 // The degrees of health, from the best one.
 const (
-	Serves Health = iota
-	ServesPart
-	Fails
+	Serves     Health = iota // at all its ports
+	ServesPart               // at some of them
+	Fails                    // at none, or the node is drained
 )
 
 // State of an instance. Step returns the next one.

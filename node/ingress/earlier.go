@@ -109,6 +109,7 @@ func readTable(r io.Reader, withdrawn map[string]bool) (*lb.Table, error) {
 
 // Follow gives these processes each table that routes makes, until ctx ends. Requests that a pause
 // holds there need it: to learn that the pause is over, and which instances there are then.
+// A process that does not answer is asked again; one that refuses a table keeps its own.
 func (e Earlier) Follow(ctx context.Context, routes *Routes) {
 	for {
 		_, swapped := routes.current()

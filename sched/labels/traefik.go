@@ -112,7 +112,7 @@ func (rd *reader) routers(own, defined settings) {
 		places, foreign := rd.router(own, defined, &r)
 		sure := foreign || !r.https && len(secure) > 0 && (entryPoints[name] != "" || !r.Guarded()) // without entry points it is for all
 		// No label says which routers are for https if their entry point has that setting.
-		maybe := !r.https && differ && entryPoints[name] != "" && len(r.BasicAuth)+len(r.AllowIPs) == 0
+		maybe := !r.https && differ && entryPoints[name] != "" && !r.Guarded()
 		switch {
 		case r.Redirect != nil && r.RedirectTo == nil && (sure || maybe):
 			last = append(last, func() {
@@ -233,7 +233,7 @@ func (rd *reader) redirect(r *route, p place) {
 
 // guards reports whether a route with a login or a list of addresses is for the path of a place, at one of its hosts.
 func (rd *reader) guards(p place) bool {
-	return slices.ContainsFunc(rd.routes, func(o route) bool { return p.has(&o) && below(p.path, o.Path) && len(o.BasicAuth)+len(o.AllowIPs) > 0 })
+	return slices.ContainsFunc(rd.routes, func(o route) bool { return p.has(&o) && below(p.path, o.Path) && o.Guarded() })
 }
 
 // has reports whether all requests of a route are for the place.
