@@ -27,7 +27,6 @@ const (
 	delayMin     = 5 * time.Millisecond
 	delayMax     = 200 * time.Millisecond
 	replyTimeout = 60 * time.Second // after this time without a reply the connection is closed
-	fatalPoll    = 100 * time.Millisecond
 	defaultLease = 20 * time.Second
 )
 
@@ -44,16 +43,6 @@ type Config struct {
 	// needs to know.
 	Shared func()
 	Log    *slog.Logger
-}
-
-// Caller describes the caller of a request. The zero value waits for ever and holds no locks.
-type Caller struct {
-	C     <-chan struct{} // closed when the caller gets a signal. A request that was already sent is still executed
-	Fatal func() bool     // called after that: whether the signal kills the caller; nil means it does
-	// Owners are the lock owners under which the caller may have locked the file.
-	Owners []string
-	// Opener is the open(2) that the caller uses; nil: it hears of lost data only if nobody else has.
-	Opener *Opener
 }
 
 // Client is safe for concurrent use.
@@ -258,18 +247,8 @@ func (c *Client) changed(gen uint64) bool {
 func (c *Client) sleep(by Caller, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
-	select {
-	case <-c.ctx.Done():
-		return ErrClosed
-	case <-t.C:
-		return nil
-	case <-by.C:
-	}
-	if by.Fatal == nil || by.Fatal() {
-		return syscall.EINTR
-	}
-	<-t.C
-	return nil
+	_, err := receive(by, t.C, c.ctx.Done())
+	return err
 }
 
 // acquire adds an element to a semaphore. It returns EINTR if the caller is killed before, or ErrClosed.
@@ -279,17 +258,16 @@ func (c *Client) acquire(by Caller, sem chan struct{}) error {
 		return nil
 	default:
 	}
-	for signal, poll := by.C, (<-chan time.Time)(nil); ; signal, poll = nil, time.After(fatalPoll) {
+	for w := by.watch(); ; {
 		select {
 		case sem <- struct{}{}:
 			return nil
 		case <-c.ctx.Done():
 			return ErrClosed
-		case <-signal:
-		case <-poll:
-		}
-		if err := by.poll(); err != nil {
-			return err
+		case <-w.C:
+			if w.killed() {
+				return syscall.EINTR
+			}
 		}
 	}
 }
@@ -351,22 +329,10 @@ func (c *Client) execute(by Caller, o *ops, parse func(*results) error) error {
 }
 
 func (c *Client) takeSlot(by Caller) (*slot, error) {
-	for {
-		select {
-		case s := <-c.free:
-			return s, nil
-		default:
-		}
-		select {
-		case s := <-c.free:
-			return s, nil
-		case <-c.ctx.Done():
-			return nil, ErrClosed
-		case <-by.C:
-			if by.Fatal == nil || by.Fatal() {
-				return nil, syscall.EINTR
-			}
-			time.Sleep(fatalPoll)
-		}
+	select {
+	case s := <-c.free: // also for a killed caller
+		return s, nil
+	default:
+		return receive(by, c.free, c.ctx.Done())
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net"
 	"sync"
-	"syscall"
 	"time"
 
 	"appliance/nfs/rpc"
@@ -141,18 +140,6 @@ func (c *Client) connection(by Caller) (*conn, error) {
 	}
 }
 
-// poll returns EINTR if the caller must not wait any longer.
-func (by Caller) poll() error {
-	select {
-	case <-by.C:
-		if by.Fatal == nil || by.Fatal() {
-			return syscall.EINTR
-		}
-	default:
-	}
-	return nil
-}
-
 // dial connects, unless somebody else has done that already.
 func (c *Client) dial(by Caller) error {
 	if c.connected() != nil {
@@ -221,36 +208,13 @@ func (c *Client) exchange(by Caller, o *ops) ([]byte, error) {
 			cn.close()
 			continue
 		}
-		rep, err := c.await(by, ch)
+		rep, err := receive(by, ch, c.ctx.Done()) // neither if the connection broke
 		if rep != nil {
 			return rep, nil
 		}
 		if err != nil {
 			cn.forget(o.xid)
 			return nil, err
-		}
-	}
-}
-
-// await returns a reply, an error, or neither if the connection broke.
-func (c *Client) await(by Caller, ch chan []byte) ([]byte, error) {
-	select {
-	case rep := <-ch:
-		return rep, nil
-	case <-c.ctx.Done():
-		return nil, ErrClosed
-	case <-by.C:
-	}
-	for {
-		if err := by.poll(); err != nil {
-			return nil, err
-		}
-		select {
-		case rep := <-ch:
-			return rep, nil
-		case <-c.ctx.Done():
-			return nil, ErrClosed
-		case <-time.After(fatalPoll):
 		}
 	}
 }

@@ -585,19 +585,8 @@ func (c *Client) spoil(fileid uint64) {
 
 // awaitShared returns when a lost delegation is not used any more.
 func (c *Client) awaitShared(by Caller, d *delegation) error {
-	for {
-		select {
-		case <-d.over:
-			return nil
-		case <-c.ctx.Done():
-			return ErrClosed
-		case <-by.C:
-			if err := by.poll(); err != nil {
-				return err
-			}
-			time.Sleep(fatalPoll)
-		}
-	}
+	_, err := receive(by, d.over, c.ctx.Done())
+	return err
 }
 
 // settle makes the removal, replacement or truncation of a file durable if the file was synced. SQLite commits

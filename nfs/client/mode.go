@@ -1,9 +1,6 @@
 package client
 
-import (
-	"sync"
-	"time"
-)
+import "sync"
 
 // modeLock is a read-write lock whose readers can be interrupted while they wait. The zero value is unlocked.
 type modeLock struct {
@@ -24,16 +21,8 @@ func (m *modeLock) enter(by Caller) error {
 			return nil
 		}
 		m.mu.Unlock()
-		select {
-		case <-open:
-		case <-by.C:
-			if err := by.poll(); err != nil {
-				return err
-			}
-			select {
-			case <-open:
-			case <-time.After(fatalPoll):
-			}
+		if _, err := receive(by, open, nil); err != nil {
+			return err
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"appliance/nfs/proto"
@@ -328,7 +329,7 @@ func (d *delegation) start() {
 func (d *delegation) waitMoved(by Caller) error {
 	moved := d.moved
 	d.mu.Unlock()
-	for {
+	for w := by.watch(); ; {
 		select {
 		case <-moved:
 			d.mu.Lock()
@@ -337,14 +338,9 @@ func (d *delegation) waitMoved(by Caller) error {
 			return errLost
 		case <-d.c.ctx.Done():
 			return ErrClosed
-		case <-by.C:
-			if err := by.poll(); err != nil {
-				return err
-			}
-			select {
-			case <-moved:
-			case <-d.lost:
-			case <-time.After(fatalPoll):
+		case <-w.C:
+			if w.killed() {
+				return syscall.EINTR
 			}
 		}
 	}
