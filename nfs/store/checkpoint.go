@@ -182,8 +182,21 @@ func (v *Volume) redoData(n *inode, f *file, r *Record, verify bool) (err error)
 			return err
 		}
 		v.files.changed(f, from, to-min(from, to))
+		if verify && !f.isOpen() && small(r) { // on a copy, see later.go
+			v.files.markDirty(f)
+			if v.files.postpone(f, r, n.Size, false) && f.laterSize < smallLater {
+				return nil
+			}
+			return v.files.settle(n.Ino, f, true)
+		}
+		if err := v.files.settle(n.Ino, f, true); err != nil {
+			return err
+		}
 		return v.files.write(n.Ino, f, n.Size, r.Off, r.Data)
 	case r.Op == OpSetAttr && r.Set.Mask.Has(proto.AttrSize):
+		if err := v.files.settle(n.Ino, f, true); err != nil {
+			return err
+		}
 		if from := r.Set.Size; from < n.Size {
 			if damaged(from) {
 				from += sumBlock
@@ -195,6 +208,10 @@ func (v *Volume) redoData(n *inode, f *file, r *Record, verify bool) (err error)
 		}
 		return v.files.truncate(n.Ino, f, n.Size, min(n.Size, r.Set.Size))
 	case r.Op == OpFree:
+		v.files.doom(freed{n.Ino, r.LSN})
+		if err := v.files.settle(n.Ino, f, true); err != nil {
+			return err
+		}
 		f.fresh = false
 		return v.files.remove(n.Ino)
 	}

@@ -202,7 +202,7 @@ const epochName = "epoch"
 // returns the last LSN when they are durable. Records that the copy has already are left out. The error is
 // ENOSPC if they would fill the disk.
 //
-// Only after apply they are in the table and the data files, and frames may be modified. The caller must call it
+// Only after apply they are in the table and can be read, and frames may be modified. The caller must call it
 // once, and after that of the previous call has returned. It may run beside the next Receive, but must not wait for that,
 // since a checkpoint may come between them. After an error of either the volume is stopped or unchanged.
 func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err error) {
@@ -243,7 +243,7 @@ func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err er
 		defer v.adopting.RUnlock()
 		err := v.Err() // then earlier records may be missing
 		for i := 0; err == nil && i < len(records); i++ {
-			err = v.stopAfter(v.redo(records[i], true))
+			err = v.stopAfter(cause(v.redo(records[i], true)))
 		}
 		return err
 	}, nil

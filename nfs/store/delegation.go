@@ -55,7 +55,7 @@ func (v *Volume) Undelegate() error {
 	v.mu.Lock()
 	v.delegated = false
 	v.mu.Unlock()
-	if err := v.stopAfter(v.files.settleAll(true)); err != nil {
+	if err := v.stopAfter(v.files.settleEach(v.files.behind, true)); err != nil {
 		return err
 	}
 	return v.FreeOrphans()
@@ -111,13 +111,8 @@ func (v *Volume) Execute(rs []*Record) (done int, lsn uint64, err error) {
 }
 
 func (v *Volume) execute(r *Record) (lsn uint64, err error) {
-	switch r.Op {
-	case OpSetAttr:
+	if r.Op == OpSetAttr {
 		return v.set(r)
-	case OpFree:
-		if err := v.stopAfter(v.files.settleFile(r.Ino, true)); err != nil {
-			return 0, err
-		}
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()

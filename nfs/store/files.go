@@ -30,6 +30,7 @@ type files struct {
 	open   int           // descriptors of data files and checksum files
 	later  int           // bytes that are written later
 	behind map[Ino]*file // those with such data
+	due    map[Ino]*file // those of them that get it after the next reply
 	log    *wal          // nil until it has been replayed
 	closed atomic.Bool   // no file is opened any more
 
@@ -48,18 +49,21 @@ type file struct {
 	sumless bool     // there is no checksum file
 
 	// The rest is guarded by files.mu.
-	users   int
-	freed   Ino // not 0: deleted, and forgotten when its last user ends
-	dirty   bool
-	oldest  uint64   // LSN of the first in later
-	stale   blocks   // changed since the last checkpoint
-	closing blocks   // blocks whose checksums the running checkpoint computes
-	damaged []uint64 // blocks, sorted; see damage.go
+	users     int
+	freed     Ino // not 0: deleted, and forgotten when its last user ends
+	dirty     bool
+	oldest    uint64   // LSN of the first in later that is lent; 0: none
+	laterSize int      // bytes of later
+	doomed    uint64   // LSN of the record that frees the file, if it had postponed data then
+	stale     blocks   // changed since the last checkpoint
+	closing   blocks   // blocks whose checksums the running checkpoint computes
+	damaged   []uint64 // blocks, sorted; see damage.go
 }
 
 // newFiles returns the files of the volume in dir.
 func newFiles(dir string) *files {
-	return &files{dir: filepath.Join(dir, "data"), sumDir: filepath.Join(dir, sumsDir), byNo: map[Ino]*file{}, behind: map[Ino]*file{}, syncDir: durable.SyncDir}
+	return &files{dir: filepath.Join(dir, "data"), sumDir: filepath.Join(dir, sumsDir), byNo: map[Ino]*file{}, behind: map[Ino]*file{}, due: map[Ino]*file{},
+		syncDir: durable.SyncDir}
 }
 
 func (fs *files) path(ino Ino) string {
@@ -159,7 +163,7 @@ func (fs *files) takeDirty() map[Ino]*file {
 }
 
 // handle opens the data file. size is the inode's size: data after it comes from writes whose log
-// records were lost in a crash, and must not reappear when the file grows.
+// records were lost in a crash, and must not reappear when the file grows. Called with the file's mu held.
 func (fs *files) handle(ino Ino, f *file, size uint64, create bool) (*os.File, error) {
 	f.once.Lock()
 	defer f.once.Unlock()
@@ -183,6 +187,9 @@ func (fs *files) handle(ino Ino, f *file, size uint64, create bool) (*os.File, e
 		return nil, err
 	}
 	if !f.fresh {
+		if len(f.later) > 0 {
+			size = f.later[0].old
+		}
 		if st, err := h.Stat(); err != nil || uint64(st.Size()) > size {
 			if err = errors.Join(err, h.Truncate(int64(size))); err != nil {
 				h.Close()
@@ -194,6 +201,13 @@ func (fs *files) handle(ino Ino, f *file, size uint64, create bool) (*os.File, e
 	f.f = h
 	fs.opened()
 	return h, nil
+}
+
+// isOpen reports whether the data file is.
+func (f *file) isOpen() bool {
+	f.once.Lock()
+	defer f.once.Unlock()
+	return f.f != nil
 }
 
 func createFile(p string) (*os.File, error) {

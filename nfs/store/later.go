@@ -1,67 +1,127 @@
 package store
 
 import (
+	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 )
 
+// Data of the log may be written to its file later, or when somebody needs it. There are two reasons for that.
+//
 // A block that has a checksum must not change before the record of the change is durable, see sums.go. While a
-// client has the volume for itself, its writes do not wait for that: their data is written to the file later, or
-// when somebody needs it.
+// client has the volume for itself, its writes do not wait for that.
+//
+// And its small writes are synced sooner if the log comes first. Files that are not open wait longest: to create one
+// takes as long as a sync, and many, like the journal of SQLite, are removed a moment later.
 
-// maxLater limits the memory for data that is written later.
-const maxLater = 24 << 20
+const (
+	maxLater   = 24 << 20  // limits the memory for data that is written later
+	smallLater = 256 << 10 // bytes below which the log comes first
+)
 
 type laterWrite struct {
-	r   *Record
-	old uint64 // size of the file before
+	off   uint64
+	data  []byte
+	lent  uint64 // LSN of the write if data belongs to its caller, see Written; else 0
+	old   uint64 // size of the file before
+	after uint64 // LSN that must be durable before this write, for itself or an earlier one
 }
 
-// postpone keeps writes that are in the log for settle. It reports whether there is room for more. Called with the
-// file's mu held.
-func (fs *files) postpone(ino Ino, f *file, rs []*Record, old []uint64) bool {
+// size is about the most that the write needs, of memory now and of disk space later.
+func (w laterWrite) size() int { return sumBlock + len(w.data) }
+
+// small reports whether writes have so little data that the log may come first.
+func small(rs ...*Record) bool {
+	n := 0
+	for _, r := range rs {
+		n += len(r.Data)
+	}
+	return n < smallLater
+}
+
+// postpone keeps a write that is in the log for settle; with wait until its record is durable. A small one to a file that is
+// not open is copied, so that it does not hold its whole request. postpone reports whether there is room for more. Called
+// with the file's mu held.
+func (fs *files) postpone(f *file, r *Record, old uint64, wait bool) (room bool) {
+	w := laterWrite{off: r.Off, data: r.Data, lent: r.LSN, old: old}
+	if wait {
+		w.after = r.LSN
+	} else if len(f.later) > 0 {
+		w.after = f.later[len(f.later)-1].after
+	}
+	if !f.isOpen() && small(r) {
+		w.data, w.lent = bytes.Clone(r.Data), 0
+	}
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	for i, r := range rs {
-		if len(r.Data) > 0 {
-			f.later = append(f.later, laterWrite{r, old[i]})
-			fs.later += len(r.Data)
-			fs.behind[ino], f.oldest = f, f.later[0].r.LSN
+	if len(r.Data) > 0 {
+		f.later = append(f.later, w)
+		f.laterSize += w.size()
+		fs.later += w.size()
+		fs.behind[r.Ino], f.oldest = f, cmp.Or(f.oldest, w.lent)
+		if w.lent != 0 || f.laterSize >= smallLater {
+			fs.due[r.Ino] = f
 		}
 	}
 	return fs.later < maxLater
 }
 
-// settle writes what was postponed. With all it waits until that is durable; otherwise it leaves what is not. Called
+// owed returns the bytes of disk space that postponed data may need.
+func (fs *files) owed() uint64 {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	return uint64(fs.later)
+}
+
+// doom says that a record frees a file. When that is durable, its postponed data is not needed any more. Before, a
+// checkpoint with the file may drop the records of that data.
+func (fs *files) doom(gone freed) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	if f := fs.behind[gone.ino]; f != nil {
+		f.doomed = gone.lsn
+	}
+}
+
+// settle writes what was postponed. With all it waits for the log if it has to; otherwise it leaves that data. Called
 // with the file's mu held.
 func (fs *files) settle(ino Ino, f *file, all bool) error {
 	if len(f.later) == 0 {
 		return nil
 	}
 	if all {
-		if err := fs.log.wait(f.later[len(f.later)-1].r.LSN); err != nil {
+		if err := fs.log.wait(f.later[len(f.later)-1].after); err != nil {
 			return err
 		}
 	}
 	durable, done, n := fs.log.synced(), 0, 0
-	for ; done < len(f.later) && f.later[done].r.LSN <= durable; done++ {
+	fs.mu.Lock()
+	needed := f.doomed == 0 || f.doomed > durable
+	fs.mu.Unlock()
+	for ; done < len(f.later) && f.later[done].after <= durable; done++ {
 		w := f.later[done]
-		if err := fs.write(ino, f, w.old, w.r.Off, w.r.Data); err != nil {
+		if n += w.size(); !needed {
+			continue
+		}
+		if err := fs.write(ino, f, w.old, w.off, w.data); err != nil {
 			return fmt.Errorf("write a data file: %w", fatal{err})
 		}
-		n += len(w.r.Data)
 	}
 	f.later = slices.Delete(f.later, 0, done)
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	fs.later -= n
+	fs.later, f.laterSize = fs.later-n, f.laterSize-n
+	f.oldest = 0
+	if i := slices.IndexFunc(f.later, func(w laterWrite) bool { return w.lent != 0 }); i >= 0 {
+		f.oldest = f.later[i].lent
+	}
 	if len(f.later) == 0 {
 		f.later = nil
 		delete(fs.behind, ino)
-	} else {
-		f.oldest = f.later[0].r.LSN
+		delete(fs.due, ino)
 	}
 	return nil
 }
@@ -82,16 +142,25 @@ func (fs *files) settleFile(ino Ino, all bool) error {
 	return fs.settle(ino, f, all)
 }
 
-func (fs *files) settleAll(all bool) error {
+// settleEach is settle for the files of a set that is guarded by mu.
+func (fs *files) settleEach(set map[Ino]*file, all bool) error {
 	fs.mu.Lock()
-	behind := slices.Collect(maps.Keys(fs.behind))
+	inos := slices.Collect(maps.Keys(set))
 	fs.mu.Unlock()
-	for _, ino := range behind {
+	for _, ino := range inos {
 		if err := fs.settleFile(ino, all); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// catchUp writes the postponed data of a set of files, except what would have to wait for the log. An error stops the
+// volume, and the next request returns it.
+func (v *Volume) catchUp(set map[Ino]*file) {
+	if v.Err() == nil {
+		_ = v.stopAfter(v.files.settleEach(set, false))
+	}
 }
 
 // lockToRead locks a file that has all its data. The caller must call unlock, also after an error.
@@ -113,8 +182,10 @@ func (v *Volume) Written() uint64 {
 	v.wal.mu.Unlock()
 	v.files.mu.Lock()
 	defer v.files.mu.Unlock()
-	for _, f := range v.files.behind {
-		lsn = min(lsn, f.oldest-1)
+	for _, f := range v.files.due { // all with data that is lent
+		if f.oldest != 0 {
+			lsn = min(lsn, f.oldest-1)
+		}
 	}
 	return lsn
 }

@@ -3,11 +3,16 @@ package store
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
+	"runtime"
+	"syscall"
 	"testing"
 
 	"appliance/nfs/proto"
+	"appliance/raft/needs"
 )
 
 func delegate(t *testing.T, v *Volume) {
@@ -133,7 +138,7 @@ func TestRemovedFileHasNoPostponedData(t *testing.T) {
 		t.Fatal(err)
 	}
 	v.emptyTrash()
-	if err := v.files.settleAll(true); err != nil || v.files.later != 0 {
+	if err := v.files.settleEach(v.files.behind, true); err != nil || v.files.later != 0 {
 		t.Errorf("%d bytes are left, %v", v.files.later, err)
 	}
 	if _, err := os.Stat(v.files.path(ino)); !errors.Is(err, os.ErrNotExist) {
@@ -161,5 +166,127 @@ func TestPostponedDataIsLimited(t *testing.T) {
 		if later >= maxLater {
 			t.Fatalf("%d bytes wait", later)
 		}
+	}
+}
+
+// journal makes a file with two small writes, as SQLite does for each transaction, and syncs it.
+func journal(t *testing.T, v *Volume) Ino {
+	t.Helper()
+	ino := create(t, v, "journal")
+	wait(t, v, execute(t, v, &Record{Op: OpWrite, Ino: ino, Data: []byte("head")}, &Record{Op: OpWrite, Ino: ino, Off: 4, Data: []byte("page")}))
+	v.FlushEarly()
+	return ino
+}
+
+func removeJournal(t *testing.T, v *Volume, ino Ino) (lsn uint64) {
+	t.Helper()
+	return execute(t, v, &Record{Op: OpRemove, Dir: Root, Name: "journal"}, &Record{Op: OpFree, Ino: ino})
+}
+
+// idle makes a volume do nothing in the background.
+func idle(v *Volume) *Volume {
+	v.end()
+	<-v.stopped
+	return v
+}
+
+// A file that is removed soon never gets a data file, neither on the primary nor on a copy.
+func TestShortLivedFileIsOnlyInTheLog(t *testing.T) {
+	v, copied := idle(open(t, t.TempDir(), Options{})), idle(open(t, t.TempDir(), Options{}))
+	defer v.Close()
+	defer copied.Close()
+	delegate(t, v)
+	ino := journal(t, v)
+	wait(t, v, removeJournal(t, v, ino))
+	v.emptyTrash()
+	if err := ship(v, copied); err != nil {
+		t.Fatal(err)
+	}
+	for name, v := range map[string]*Volume{"primary": v, "copy": copied} {
+		if _, err := os.Stat(filepath.Dir(v.files.path(ino))); !errors.Is(err, os.ErrNotExist) || v.files.later != 0 {
+			t.Errorf("%s: the directory of the data file: %v; %d bytes are left", name, err, v.files.later)
+		}
+	}
+}
+
+// A small write that may wait for long does not keep the memory of its request, or of later ones.
+func TestPostponedDataOfANewFileIsCopied(t *testing.T) {
+	v := idle(open(t, t.TempDir(), Options{}))
+	defer v.Close()
+	delegate(t, v)
+	ino, data := create(t, v, "f"), []byte("text")
+	lsn := execute(t, v, &Record{Op: OpWrite, Ino: ino, Data: data})
+	wait(t, v, lsn)
+	if v.Written() < lsn || v.files.owed() == 0 {
+		t.Errorf("written up to %d of %d, %d bytes are postponed", v.Written(), lsn, v.files.owed())
+	}
+	clear(data)
+	if got := content(t, v, ino); string(got) != "text" {
+		t.Errorf("the file has %q", got)
+	}
+}
+
+// Postponed data has its disk space: half of the reserve is left when all is written.
+func TestPostponedDataFitsOnTheDisk(t *testing.T) {
+	const reserve = 4 << 20
+	dir := needs.Disk(t, "16m")
+	v, copied := idle(open(t, t.TempDir(), Options{})), idle(open(t, dir, Options{Reserve: reserve}))
+	defer v.Close()
+	defer copied.Close()
+	var err error
+	for i := 0; err == nil; i++ {
+		put(t, v, create(t, v, fmt.Sprint(i)), 0, make([]byte, 100<<10))
+		err = ship(v, copied)
+	}
+	copied.catchUp(copied.files.behind)
+	if !errors.Is(err, syscall.ENOSPC) || copied.Err() != nil || Free(dir, reserve/4) == 0 {
+		t.Errorf("refused with %v, stopped with %v, %d bytes are free", err, copied.Err(), Free(dir, 1))
+	}
+}
+
+// A checkpoint drops the records of a file's data. So it needs that data if the removal is lost in a crash.
+func TestRemovalThatIsNotDurableKeepsPostponedData(t *testing.T) {
+	dir := t.TempDir()
+	v := idle(open(t, dir, Options{}))
+	delegate(t, v)
+	ino := journal(t, v)
+	f := v.files.acquire(ino)
+	f.mu.Lock() // the checkpoint has its table, and waits for the file
+	done := make(chan error)
+	go func() { done <- v.Checkpoint() }()
+	for !v.files.isClosing(f, 0) {
+		runtime.Gosched()
+	}
+	removeJournal(t, v, ino)
+	f.mu.Unlock()
+	if err := <-done; err != nil {
+		t.Fatal(err)
+	}
+	crash(v)
+	v = open(t, dir, Options{})
+	defer v.Close()
+	if got := content(t, v, ino); string(got) != "headpage" {
+		t.Errorf("the file has %q", got)
+	}
+}
+
+// The data file is cut to the size that the file had before the postponed writes, also if it is opened to verify a block.
+func TestStaleDataDoesNotReappearBetweenPostponedWrites(t *testing.T) {
+	dir := t.TempDir()
+	v, ino, want := filled(t, dir)
+	beyond := len(want) + 2*sumBlock
+	if _, err := v.Write(ino, uint64(beyond), []byte("never logged"), false, Origin{}); err != nil {
+		t.Fatal(err)
+	}
+	crash(v)
+	v = idle(open(t, dir, Options{}))
+	defer v.Close()
+	delegate(t, v)
+	for _, off := range []int{beyond + sumBlock, 1} {
+		execute(t, v, &Record{Op: OpWrite, Ino: ino, Off: uint64(off), Data: []byte("x")})
+		want = written(want, off, []byte("x"))
+	}
+	if got := content(t, v, ino); !bytes.Equal(got, want) {
+		t.Errorf("the hole has %q", got[beyond:][:20])
 	}
 }

@@ -78,8 +78,10 @@ func (v *Volume) writeRun(rs []*Record, stable bool) (done int, lsn uint64, err 
 	defer v.files.release(f)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if err := v.stopAfter(v.files.settle(ino, f, false)); err != nil {
-		return 0, 0, err
+	if !small(rs...) {
+		if err := v.stopAfter(v.files.settle(ino, f, false)); err != nil {
+			return 0, 0, err
+		}
 	}
 	wait := false
 	for i, r := range rs {
@@ -120,8 +122,12 @@ func (v *Volume) writeGuarded(rs []*Record, f *file, stable, wait bool) (done in
 	v.files.markDirty(f) // under mu: a checkpoint either sees this mark or does not include the records
 	alone := v.delegated
 	v.mu.Unlock()
-	if wait || len(f.later) > 0 {
-		if room := v.files.postpone(rs[0].Ino, f, rs[:done], old); !alone || !room {
+	if done > 0 && (wait || len(f.later) > 0 || alone && small(rs...)) {
+		room := true
+		for i, r := range rs[:done] {
+			room = v.files.postpone(f, r, old[i], wait)
+		}
+		if !alone || !room {
 			if err := v.stopAfter(v.files.settle(rs[0].Ino, f, true)); err != nil {
 				return 0, 0, err
 			}

@@ -14,6 +14,7 @@ type space struct {
 	dir     string
 	reserve uint64
 	now     func() time.Time
+	owed    func() uint64 // bytes that were allotted and are not written yet; nil: none
 	checked time.Time
 	free    uint64 // at the last check, minus what has been allotted since
 	total   uint64
@@ -41,13 +42,17 @@ func (v *Volume) require(reserve, n uint64) error {
 // fatal hides the cause of an error from errors.Is, so that the volume stops even for ENOSPC.
 type fatal struct{ error }
 
+// cause returns what a fatal error hides, and any other as it is.
+func cause(err error) error {
+	if f, ok := errors.AsType[fatal](err); ok {
+		return f.error
+	}
+	return err
+}
+
 // HasSpaceAgain reports whether the volume has stopped because its disk was full, and could be opened again now.
 func (v *Volume) HasSpaceAgain() bool {
-	err := v.Err()
-	if f, ok := errors.AsType[fatal](err); ok {
-		err = f.error
-	}
-	return errors.Is(err, syscall.ENOSPC) && v.DiskFree() > 0
+	return errors.Is(cause(v.Err()), syscall.ENOSPC) && v.DiskFree() > 0
 }
 
 // requireAbove allots space for n bytes, which are stored twice: in the log and in the data file.
@@ -70,6 +75,9 @@ func (s *space) refresh(now time.Time) {
 		return
 	}
 	s.checked, s.free, s.total = now, st.Bavail*uint64(st.Bsize), st.Blocks*uint64(st.Bsize)
+	if s.owed != nil {
+		s.free -= min(s.free, s.owed())
+	}
 }
 
 // plenty of space is not looked up for each request.

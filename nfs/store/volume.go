@@ -86,8 +86,8 @@ func Open(dir string, o Options) (*Volume, error) {
 	}
 	v := &Volume{o: o, dir: dir, lock: lock, files: newFiles(dir), stopped: make(chan struct{})}
 	v.Tree = Tree{pins: map[Ino]int{}, maxBytes: o.MaxBytes, clock: o.Now, stop: v.fail,
-		room: v.allot, log: func(r *Record) error { return v.wal.append(r) }, dispose: func(f freed) { v.trash = append(v.trash, f) }}
-	v.space = space{dir: dir, reserve: o.Reserve, now: o.Now}
+		room: v.allot, log: func(r *Record) error { return v.wal.append(r) }, dispose: v.discard}
+	v.space = space{dir: dir, reserve: o.Reserve, now: o.Now, owed: v.files.owed}
 	if err := v.load(); err != nil {
 		v.files.close()
 		unlockDir(lock)
@@ -161,9 +161,12 @@ func (v *Volume) Hangs() time.Duration {
 // FlushLarge limits the memory for unstable writes; call it before replies that did not wait.
 func (v *Volume) FlushLarge() error { return v.wal.flushLarge() }
 
-// FlushEarly writes larger changes to an idle disk, so that a later Wait takes less time. It waits for the disk, so
-// call it after a reply. An error stops the volume.
-func (v *Volume) FlushEarly() { v.wal.flushEarly() }
+// FlushEarly writes larger changes to an idle disk, so that a later Wait takes less time, and postponed data to its files.
+// It waits for the disk, so call it after a reply. An error stops the volume.
+func (v *Volume) FlushEarly() {
+	v.catchUp(v.files.due)
+	v.wal.flushEarly()
+}
 
 // Close makes a checkpoint and closes the volume; the next Open has nothing to replay. When it returns, no call
 // uses the data files any more, and later ones return ErrFailed.
@@ -214,7 +217,7 @@ func (v *Volume) background(ctx context.Context) {
 		case <-tick.C:
 		}
 		v.emptyTrash()
-		_ = v.stopAfter(v.files.settleAll(false)) // the next request returns the error
+		v.catchUp(v.files.behind)
 		size := v.wal.size()
 		if (size > v.o.Checkpoint || size > 0 && time.Since(last) > checkpointEvery) && v.wal.failure() == nil {
 			last = time.Now()
@@ -234,13 +237,19 @@ func (v *Volume) has(ino Ino) bool {
 	return v.t.inodes[ino] != nil
 }
 
+// discard has the data of a freed file deleted when its record is durable. Called with mu held.
+func (v *Volume) discard(f freed) {
+	v.files.doom(f)
+	v.trash = append(v.trash, f)
+}
+
 func (v *Volume) emptyTrash() {
 	v.mu.Lock()
 	trash := v.trash
 	v.trash = nil
 	v.mu.Unlock()
 	for _, f := range trash {
-		if v.Wait(f.lsn) != nil {
+		if v.Wait(f.lsn) != nil || v.stopAfter(v.files.settleFile(f.ino, true)) != nil {
 			return // the next start deletes the others
 		}
 		if err := v.files.remove(f.ino); err != nil {
