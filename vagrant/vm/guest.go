@@ -193,6 +193,11 @@ func (g *guest) kill() {
 
 // run runs a shell command as root.
 func (g *guest) run(ctx context.Context, command string) (string, error) {
-	return output(ctx, "ssh", "-q", "-F", "none", "-i", g.t.file("key"), "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null",
-		"-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=20", "root@"+g.address, command)
+	return output(ctx, "ssh", g.login(command)...)
+}
+
+// login returns the arguments of ssh(1) for a shell command.
+func (g *guest) login(command string) []string {
+	return []string{"-q", "-F", "none", "-i", g.t.file("key"), "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null",
+		"-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=20", "root@" + g.address, command}
 }

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"time"
 
@@ -36,23 +36,14 @@ func (t *test) sizedVolumes(ctx context.Context, g *guest) error {
 	return nil
 }
 
-// volumeRatio matches a result of BenchmarkKernelClient: what was measured, and the ratio.
-var volumeRatio = regexp.MustCompile(`(?m)^BenchmarkKernelClient/([\w-]+).*\s([\d.]+) volume\s*$`)
-
-// ganesha compares a volume with NFS-Ganesha. The processor is emulated, so only the ratios count: both take turns.
+// ganesha compares a volume with NFS-Ganesha, and prints each result at once, since some take many minutes. The
+// processor is emulated, so only the ratios count: both take turns.
 func (t *test) ganesha(ctx context.Context, g *guest) error {
-	out, err := g.run(ctx, "cd /tmp && APPLIANCE_TEST_KERNEL_CLIENT=1 APPLIANCE_TEST_LODASH=$(ls /vagrant/bin/lodash*) /vagrant/bin/mount.test -test.run '^$' -test.bench KernelClient -test.benchtime 1x")
-	if err != nil {
+	cmd := exec.CommandContext(ctx, "ssh", g.login("cd /tmp && APPLIANCE_TEST_KERNEL_CLIENT=1 APPLIANCE_TEST_LODASH=$(ls /vagrant/bin/lodash*) /vagrant/bin/mount.test -test.run '^$' -test.bench KernelClient -test.benchtime 1x")...)
+	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("comparison with NFS-Ganesha: %w", err)
 	}
-	var ratios []string
-	for _, m := range volumeRatio.FindAllStringSubmatch(out, -1) {
-		ratios = append(ratios, m[1]+" "+m[2])
-	}
-	if len(ratios) == 0 {
-		return fmt.Errorf("comparison with NFS-Ganesha: no result in %s", out)
-	}
-	t.say("%s: rates of a volume, compared with NFS-Ganesha: %s", g.name, strings.Join(ratios, ", "))
 	return nil
 }
 
