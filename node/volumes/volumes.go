@@ -157,14 +157,31 @@ func (c *primaryConn) Close() error {
 	return c.Conn.Close()
 }
 
-// dial connects to the volume's primary.
+// redialEvery is how often a primary that does not accept connections is tried again.
+const redialEvery = 250 * time.Millisecond
+
+// dial connects to the volume's primary. If that fails it goes on until ctx ends, and at once when there is another
+// primary: a client that is turned away would come back later each time.
 func (v *Service) dial(ctx context.Context, identity string) (net.Conn, error) {
-	snap := v.Store.Snapshot()
-	vol := identified(snap, identity)
-	if vol == nil {
-		return nil, fmt.Errorf("volume %s does not exist", identity)
+	for {
+		snap := v.Store.Snapshot()
+		vol := identified(snap, identity)
+		if vol == nil {
+			return nil, fmt.Errorf("volume %s does not exist", identity)
+		}
+		c, err := v.dialPrimary(ctx, snap, vol)
+		if err == nil || ctx.Err() != nil {
+			return c, err
+		}
+		wait, cancel := context.WithTimeout(ctx, redialEvery)
+		_ = snap.Wait(wait, state.Volumes.Name)
+		cancel()
 	}
-	n := state.Nodes.Get(snap, vol.Primary)
+}
+
+// dialPrimary tries that once.
+func (v *Service) dialPrimary(ctx context.Context, snap *state.Snapshot, vol *model.Volume) (net.Conn, error) {
+	identity, n := vol.Identity(), state.Nodes.Get(snap, vol.Primary)
 	if n == nil {
 		return nil, fmt.Errorf("volume %s: the node that serves it was removed", identity)
 	}
