@@ -295,7 +295,7 @@ func compare(b *testing.B, measures []measure, names, dirs []string) {
 					if i > 0 {
 						b.ReportMetric(got[i][rounds/2]/got[0][rounds/2], name)
 					}
-					b.Logf("%s: %.5g/s", name, got[i][rounds/2])
+					b.Logf("%s: %.6g/s", name, got[i][rounds/2])
 				}
 			}
 		})
