@@ -86,7 +86,7 @@ type Copy struct {
 	heard    time.Time  // when a primary may have got the last answer
 	applying chan error // gets the result for the last records; nil outside of Receive
 
-	free    func() uint64 // bytes on the disk, above the reserve
+	free    func() uint64 // bytes on the disk that a new copy may use
 	refused time.Time     // when they were too few
 	had     uint64        // how many there were after that
 }
@@ -94,7 +94,14 @@ type Copy struct {
 // New returns the copy in a directory, which may be missing. Nobody else may use the directory before
 // Take or Close. reserve is that of store.Options, and options gets the content of volume.json.
 func New(dir string, reserve uint64, options func(file []byte) (store.Options, error), log *slog.Logger) *Copy {
-	return &Copy{dir: dir, o: options, log: log, heard: time.Now(), free: func() uint64 { return store.Free(dir, reserve) }}
+	y := &Copy{dir: dir, o: options, log: log, heard: time.Now()}
+	y.free = func() uint64 {
+		if y.v != nil { // a new copy leaves the same margin as the old one
+			return y.v.DiskFree()
+		}
+		return store.Free(dir, reserve)
+	}
+	return y
 }
 
 // LeaseEnd returns the time until which a primary may answer that has kept this copy.

@@ -130,7 +130,7 @@ func (v *Volume) droppable(last uint64) uint64 {
 		return last
 	}
 	v.mu.Lock()
-	free, _ := v.space.usable()
+	free, _ := v.space.usable(v.space.reserve)
 	v.mu.Unlock()
 	segs, err := segments(v.dir)
 	var size uint64

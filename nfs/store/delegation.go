@@ -140,7 +140,7 @@ func (v *Volume) allot(n uint64) error {
 	if v.delegated {
 		return nil
 	}
-	return v.require(v.space.reserve, n)
+	return v.require(v.floor(), n)
 }
 
 // LastOf returns the number of the last change of a delegation that has not ended.

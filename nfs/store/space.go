@@ -29,6 +29,22 @@ const perRecord = 8 << 10
 // exhausted is less free space than a volume's own writes ever leave: others have filled the disk.
 const exhausted = 1 << 20
 
+// maxMargin limits the margin of any volume on a large disk. With the reserve it is less than the free space at which the
+// doctor warns.
+const maxMargin = 4 << 30
+
+// floor returns how many bytes the volume leaves free on its disk: the reserve, and a margin that grows with its share of
+// the disk, up to a twentieth of that. So an app that writes without end is refused while smaller volumes still have
+// space. Called with mu held.
+func (v *Volume) floor() uint64 {
+	s := &v.space
+	if s.total == 0 {
+		s.refresh(s.now())
+	}
+	used := float64(v.t.bytes) + float64(v.t.files())*bytesPerFile // sparse files can make it more than the disk has
+	return s.reserve + uint64(min(1, used/float64(s.total))*float64(min(s.total/20, maxMargin)))
+}
+
 // require is requireAbove for a change of a client. An exhausted disk stops the volume if a copy can take its place: then
 // the client repeats the change there, and its app gets no error. Called with mu held.
 func (v *Volume) require(reserve, n uint64) error {
@@ -52,7 +68,7 @@ func cause(err error) error {
 
 // HasSpaceAgain reports whether the volume has stopped because its disk was full, and could be opened again now.
 func (v *Volume) HasSpaceAgain() bool {
-	return errors.Is(cause(v.Err()), syscall.ENOSPC) && v.DiskFree() > 0
+	return errors.Is(cause(v.Err()), syscall.ENOSPC) && Free(v.dir, v.o.Reserve) > 0
 }
 
 // requireAbove allots space for n bytes, which are stored twice: in the log and in the data file.
@@ -83,18 +99,18 @@ func (s *space) refresh(now time.Time) {
 // plenty of space is not looked up for each request.
 const plenty = 4 << 30
 
-// usable returns the free space above the reserve, and the size of the disk.
-func (s *space) usable() (free, total uint64) {
-	if now := s.now(); now.Sub(s.checked) > spaceAge || s.free < s.reserve+plenty {
+// usable returns the free space above a reserve, and the size of the disk.
+func (s *space) usable(reserve uint64) (free, total uint64) {
+	if now := s.now(); now.Sub(s.checked) > spaceAge || s.free < reserve+plenty {
 		s.refresh(now)
 	}
-	return s.free - min(s.free, s.reserve), s.total
+	return s.free - min(s.free, reserve), s.total
 }
 
 // Free returns the free space above a reserve (see Options) on the disk with dir, in bytes. dir may be missing.
 func Free(dir string, reserve uint64) uint64 {
-	s := space{dir: dir, reserve: cmp.Or(reserve, DefaultReserve), now: time.Now}
-	free, total := s.usable()
+	s := space{dir: dir, now: time.Now}
+	free, total := s.usable(cmp.Or(reserve, DefaultReserve))
 	if up := filepath.Dir(dir); total == 0 && up != dir {
 		return Free(up, reserve)
 	}

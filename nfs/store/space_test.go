@@ -119,3 +119,84 @@ func TestPrimaryLeavesAFullDisk(t *testing.T) {
 		}
 	}
 }
+
+// An app that writes without end leaves space for other volumes, on the disk of its primary and on that of a copy.
+func TestLargeVolumeLeavesSpaceForOthers(t *testing.T) {
+	const size, piece = 100 << 20, 128 << 10
+	write := func(v *Volume, ino Ino, off uint64) error {
+		lsn, err := v.Write(ino, off, make([]byte, piece), true, Origin{})
+		return errors.Join(err, v.Wait(lsn))
+	}
+	for name, grow := range map[string]func(primary, large *Volume, ino Ino, off uint64) error{
+		"writes": func(_, v *Volume, ino Ino, off uint64) error { return write(v, ino, off) },
+		"allocations": func(_, v *Volume, ino Ino, off uint64) error {
+			_, err := v.Allocate(ino, off, piece)
+			return err
+		},
+		"a copy": func(primary, v *Volume, ino Ino, off uint64) error {
+			if primary.Position() == v.Position() { // else it has refused the last write
+				if err := errors.Join(primary.Checkpoint(), write(primary, ino, off)); err != nil { // a short log is read faster
+					t.Fatal(err)
+				}
+			}
+			return ship(primary, v)
+		},
+	} {
+		disk := needs.Disk(t, fmt.Sprint(size))
+		primary := open(t, needs.Disk(t, "1g"), Options{})
+		large, small := open(t, filepath.Join(disk, "large"), Options{}), open(t, filepath.Join(disk, "small"), Options{})
+		ino, other := create(t, primary, "f"), create(t, small, "f")
+		err := ship(primary, large)
+		for off, refused := uint64(0), 0; refused < 2 && err == nil; {
+			switch err = grow(primary, large, ino, off); {
+			case err == nil:
+				off, refused = off+piece, 0
+			case errors.Is(err, syscall.ENOSPC):
+				refused, err = refused+1, large.Checkpoint() // which frees the space of its log
+			}
+		}
+		if u := large.Usage(); err != nil || u.Bytes < size*9/10 || u.Free > 4*piece || large.DiskFree() != u.Free {
+			t.Errorf("%s: the large volume ends with %+v, %v", name, u, err)
+		}
+		if free := small.Usage().Free; free < size/50 {
+			t.Errorf("%s: the small volume has %d bytes left", name, free)
+		}
+		for off := uint64(0); off < size/200 && err == nil; off += piece {
+			if err = write(small, other, off); err != nil {
+				t.Errorf("%s: the small volume after %d bytes: %v", name, off, err)
+			}
+		}
+		for _, v := range []*Volume{primary, large, small} {
+			crash(v)
+		}
+	}
+}
+
+// A copy whose disk others fill says so, however far it has got with a record: then it is not made again at once.
+func TestCopyReportsAFullDisk(t *testing.T) {
+	for _, n := range []int{smallLater * 3 / 4, smallLater} { // postponed, and not
+		disk := needs.Disk(t, "8m")
+		v, y := open(t, t.TempDir(), Options{}), open(t, filepath.Join(disk, "copy"), Options{})
+		ino := create(t, v, "f")
+		put(t, v, ino, 0, make([]byte, n))
+		put(t, v, ino, uint64(n), make([]byte, n))
+		var apply func() error
+		err := v.ReadLog(0, v.Position().LSN, func(frames []byte, last uint64) (err error) {
+			if _, apply, err = y.Receive(frames); err == nil && last < v.Position().LSN {
+				err = apply()
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(disk, "other"), make([]byte, 8<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
+			t.Fatal(err)
+		}
+		if err := apply(); !errors.Is(err, syscall.ENOSPC) {
+			t.Errorf("%d bytes: %v", n, err)
+		}
+		crash(v)
+		crash(y)
+	}
+}

@@ -309,12 +309,12 @@ type Usage struct {
 	FreeFiles, MaxFiles       uint64 // hard links count, too
 }
 
-// DiskFree returns the free space of the disk above the reserve, in bytes. There may be a lower limit for the
-// volume.
+// DiskFree returns how many of the disk's free bytes the volume may use: not the reserve, and not a margin for smaller
+// volumes. Its quota may allow fewer.
 func (v *Volume) DiskFree() uint64 {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	free, _ := v.space.usable()
+	free, _ := v.space.usable(v.floor())
 	return free
 }
 
@@ -322,7 +322,7 @@ func (v *Volume) DiskFree() uint64 {
 func (v *Volume) Usage() Usage {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	free, total := v.space.usable()
+	free, total := v.space.usable(v.floor())
 	if q := v.maxBytes; q != 0 {
 		free, total = min(free, q-min(q, v.t.bytes)), q
 	}
