@@ -58,7 +58,7 @@ type Runtime interface {
 	// it returns after the exit, when all output is copied.
 	Logs(ctx context.Context, id string, opts LogOptions) error
 	// Exec runs one more process in a running container and returns its exit
-	// code. Cancelling ctx kills the process.
+	// code. Cancelling ctx kills the process and its process group.
 	Exec(ctx context.Context, id string, spec ExecSpec) (int, error)
 
 	// Events reports state changes until ctx ends; the channel is closed then

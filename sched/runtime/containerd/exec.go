@@ -47,7 +47,7 @@ func (r *Runtime) Exec(ctx context.Context, id string, spec runtime.ExecSpec) (i
 	if err != nil {
 		return 0, wrap(err, "exec in container %s", id)
 	}
-	if err := p.Start(nsctx); err != nil {
+	if err := startExec(nsctx, p); err != nil {
 		if ctx.Err() != nil {
 			return 0, ctx.Err()
 		}
@@ -60,6 +60,17 @@ func (r *Runtime) Exec(ctx context.Context, id string, spec runtime.ExecSpec) (i
 		go resize(resizeCtx, p, spec.Resize)
 	}
 	return waitExec(ctx, cleanup, p, exited, out)
+}
+
+// startGrace is how long a start goes on after its context has ended.
+const startGrace = 2 * time.Second
+
+// startExec starts a command. That may run, and have children, before the answer arrives with the id to kill them by.
+func startExec(ctx context.Context, p client.Process) error {
+	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(startGrace, cancel) })()
+	return p.Start(longer)
 }
 
 // deleteExec deletes a command and ends its output. After an error it is deleted with the container.
@@ -80,7 +91,8 @@ func waitExec(ctx, cleanup context.Context, p client.Process, exited <-chan clie
 	select {
 	case st = <-exited:
 	case <-ctx.Done():
-		_ = p.Kill(cleanup, syscall.SIGKILL) // it may have ended by itself
+		_ = runtime.KillExec(int(p.Pid()))   // the shim kills no group; it may have the right to kill where we have none
+		_ = p.Kill(cleanup, syscall.SIGKILL) // it may have ended
 		<-exited
 		return 0, ctx.Err()
 	}

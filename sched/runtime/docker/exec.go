@@ -2,9 +2,7 @@ package docker
 
 import (
 	"context"
-	"errors"
 	"io"
-	"syscall"
 
 	"github.com/containerd/errdefs"
 	"github.com/docker/docker/api/types"
@@ -99,7 +97,7 @@ func (r *Runtime) killExec(exec string) {
 	if err != nil || !st.Running || st.Pid <= 0 || !r.local() {
 		return
 	}
-	if err := syscall.Kill(st.Pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
+	if err := runtime.KillExec(st.Pid); err != nil {
 		r.cfg.Log.Warn("cannot kill a cancelled exec", "container", st.ContainerID, "pid", st.Pid, "err", err)
 	}
 }

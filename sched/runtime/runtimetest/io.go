@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -26,6 +28,7 @@ var ioTests = map[string]func(*testing.T, *suite){
 	"ExecLeavesChild":  testExecLeavesChild,
 	"ExecNotRunning":   testExecNotRunning,
 	"ExecCancelled":    testExecCancelled,
+	"ExecKillsGroup":   testExecKillsGroup,
 	"Mounts":           testMounts,
 	"NestedMounts":     testNestedMounts,
 	"MountMissing":     testMountMissing,
@@ -136,6 +139,40 @@ func testExecNotRunning(t *testing.T, s *suite) {
 	s.run(t, spec)
 	if _, err := s.rt.Exec(ctx(t), spec.ID, runtime.ExecSpec{Args: []string{"/app"}}); !errors.Is(err, runtime.ErrNotRunning) {
 		t.Errorf("%v, want ErrNotRunning", err)
+	}
+}
+
+// As a check or a hook of a backup does that is a shell script, at its time limit.
+func testExecKillsGroup(t *testing.T, s *suite) {
+	s.needs(t, s.info.Features.Processes, "child processes")
+	id := s.start(t, s.spec(t, "run"))
+	st, err := s.rt.Inspect(ctx(t), id)
+	if err != nil {
+		t.Fatal(err)
+	}
+	hasChild := func() bool {
+		all, _ := filepath.Glob(fmt.Sprintf("/proc/%d/root/proc/*/cmdline", st.Pid))
+		return slices.ContainsFunc(all, func(file string) bool {
+			args, _ := os.ReadFile(file) // it may have ended
+			return bytes.Contains(args, []byte("later"))
+		})
+	}
+	c, cancel := context.WithCancel(ctx(t))
+	defer cancel()
+	out := &signalWriter{seen: make(chan struct{})}
+	go func() {
+		defer cancel()
+		if <-out.seen; !hasChild() {
+			t.Error("the child is not found")
+		}
+	}()
+	if _, err := s.rt.Exec(c, id, runtime.ExecSpec{Args: []string{"/app", "beside", "stubborn"}, Stdout: out}); !errors.Is(err, context.Canceled) {
+		t.Fatalf("%v, want the context's error", err)
+	}
+	for end := time.Now().Add(10 * time.Second); hasChild(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatal("the child of a cancelled command still runs")
+		}
 	}
 }
 
