@@ -429,8 +429,10 @@ func (n *Node) openAPI(context.Context) error {
 		n.api.Certificates = n.orders
 	}
 	if n.voter != nil {
-		n.api.Backups = &backup.Service{Config: backup.Config{Store: n.store, Proposer: n.proposer, Sync: n.core.Linearize, Term: n.term, Version: n.version,
+		backups := &backup.Service{Config: backup.Config{Store: n.store, Proposer: n.proposer, Sync: n.core.Linearize, Term: n.term, Version: n.version,
 			Keys: n.trust.Secrets, Images: n.blobs, Received: n.blobs.Store, Volumes: n.volumes, Exec: n.shell.Command, Log: n.log}}
+		n.api.Backups = backups
+		n.voter.OnLeadership(backups.Lead)
 	} else {
 		passer := &access.Passer{Masters: func() []string { return n.members.MastersFrom(n.core.LeaderID()) },
 			Names: n.members.MasterNames, Access: n.access, Client: n.dialer.BulkClient()}

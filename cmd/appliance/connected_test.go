@@ -17,7 +17,6 @@ var unconnected = map[string]string{
 	"AllowAll":     "tests of the registry need no accounts",
 	"RowTypes":     "the test of protocol levels checks every field of the state",
 	"RepairTail":   "simulated disks repair a log that is not open",
-	"HeldUntil":    "tests and the simulator check when a lease ends",
 }
 
 // foreign are the methods that only libraries call, by interface.

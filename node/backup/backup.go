@@ -464,7 +464,7 @@ func imageBlobs(snap *state.Snapshot) (out []ref.Digest) {
 	return slices.Compact(out)
 }
 
-func (w *writer) volume(ctx context.Context, v *model.Volume) error {
+func (w *writer) volume(ctx context.Context, snap *state.Snapshot, v *model.Volume) error {
 	if v.Local {
 		w.report("leaving out volume " + v.Name + ", which is only on the disk of a node: back it up with a program of its app")
 		return nil
@@ -487,7 +487,12 @@ func (w *writer) volume(ctx context.Context, v *model.Volume) error {
 	for tries := 1; ; tries++ {
 		w.report("copying volume " + name)
 		err := w.put(ctx, volumeDir+name+volumeExt, write)
-		if tries == volumeTries || !errors.As(err, new(errSource)) || !w.awaitMove(ctx, name, primary) {
+		unread := errors.As(err, new(errSource))
+		if unread && state.Volumes.Get(w.Store.Snapshot(), name) == nil && command.CheckUnmounted(snap, name) == nil {
+			w.report("leaving out volume " + name + ", which was removed meanwhile") // and no app of the backup's state uses
+			return nil
+		}
+		if tries == volumeTries || !unread || !w.awaitMove(ctx, name, primary) {
 			return w.tolerate(ctx, volumeDir+name, err)
 		}
 	}

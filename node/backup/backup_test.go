@@ -334,6 +334,10 @@ func TestBackupWithoutAPart(t *testing.T) {
 	if model.CodeOf(err) != model.CodeConflict || !strings.Contains(err.Error(), "volumes/away") || !strings.Contains(err.Error(), complete) {
 		t.Fatalf("without an id: %v", err)
 	}
+	_, err = m.RestoreVolume(t.Context(), at, "", "shop", quiet)
+	if err == nil || !strings.Contains(err.Error(), complete+" --volume shop") || !strings.Contains(err.Error(), made.ID+" --volume shop") {
+		t.Errorf("the advice is not for one volume: %v", err)
+	}
 	out, err := next.Restore(t.Context(), at, made.ID, quiet)
 	if err != nil || !slices.Equal(out.Empty, []string{"away"}) || next.content(t, "shop") != "text" || next.content(t, "away") != "" {
 		t.Errorf("%+v %v", out, err)

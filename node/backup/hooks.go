@@ -19,17 +19,31 @@ import (
 // hooked is an app with hooks.
 type hooked struct {
 	app     string
+	once    bool // it need not run
 	hooks   *model.BackupHooks
 	in      *model.Task // where they run; nil if no instance does
 	volumes []string
 }
 
+// specOf returns that of an app's present release, an empty one if a is nil.
+func specOf(snap *state.Snapshot, a *model.App) *model.AppSpec {
+	if a != nil {
+		if release := state.Releases.Get(snap, model.ReleaseKey(a.ID, a.Release)); release != nil {
+			return &release.Spec
+		}
+	}
+	return &model.AppSpec{}
+}
+
+// needsAfter reports whether the app may stand still until a command after the copy.
+func (h *hooked) needsAfter() bool { return h.in != nil && len(h.hooks.After) > 0 }
+
 // volumes copies all volumes: first those of apps with hooks, each time between their commands, then the others.
 func (w *writer) volumes(ctx context.Context, snap *state.Snapshot) error {
 	var left []hooked
 	for a := range state.Apps.All(snap) {
-		if release := state.Releases.Get(snap, model.ReleaseKey(a.ID, a.Release)); release != nil && release.Spec.Backup != nil && a.Instances > 0 {
-			left = append(left, hooked{app: a.ID, hooks: release.Spec.Backup})
+		if spec := specOf(snap, a); spec.Backup != nil && a.Instances > 0 {
+			left = append(left, hooked{app: a.ID, once: spec.Once, hooks: spec.Backup})
 		}
 	}
 	var copied []string
@@ -50,7 +64,7 @@ func (w *writer) volumes(ctx context.Context, snap *state.Snapshot) error {
 		if slices.Contains(copied, v.Name) {
 			continue
 		}
-		if err := w.volume(ctx, v); err != nil {
+		if err := w.volume(ctx, snap, v); err != nil {
 			return err
 		}
 	}
@@ -90,6 +104,19 @@ func together(all []hooked) (group []hooked, volumes []string, others []hooked) 
 
 // around copies volumes between the commands of some apps.
 func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked, volumes []string) error {
+	var tasks []string
+	for _, h := range apps {
+		if h.needsAfter() {
+			tasks = append(tasks, h.in.ID)
+		}
+	}
+	var held *hold
+	var refused error
+	if len(tasks) > 0 {
+		if held, refused = w.holdInTurn(ctx, tasks); refused == nil {
+			defer held.release(context.WithoutCancel(ctx))
+		}
+	}
 	var prepared []hooked
 	defer func() { // also if the backup ends here: an app that was frozen must go on, and not wait for one that is silent
 		var all sync.WaitGroup
@@ -99,18 +126,27 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 		all.Wait()
 	}()
 	for _, h := range apps {
-		if h.in == nil {
+		switch {
+		case h.in == nil && h.once:
+		case h.in == nil:
 			w.lack("before:"+h.app, errors.New("it has no running instance"))
-			continue
+		case h.needsAfter() && refused != nil:
+			w.lack("before:"+h.app, refused)
+		default:
+			prepared = append(prepared, h)
+			w.hook(ctx, "before", h.app, h.in, h.hooks.Before, h.hooks.Limit())
 		}
-		prepared = append(prepared, h)
-		w.hook(ctx, "before", h.app, h.in, h.hooks.Before, h.hooks.Limit())
 	}
 	for _, name := range volumes {
 		if v := state.Volumes.Get(snap, name); v != nil {
-			if err := w.volume(ctx, v); err != nil {
+			if err := w.volume(ctx, snap, v); err != nil {
 				return err
 			}
+		}
+	}
+	for _, h := range prepared {
+		if h.needsAfter() && held.kept() != nil {
+			w.lack("before:"+h.app, held.kept())
 		}
 	}
 	return nil
@@ -124,25 +160,38 @@ func (w *writer) hook(ctx context.Context, when, app string, in *model.Task, arg
 	w.hooks.Lock()
 	w.report(fmt.Sprintf("running the command %s the copy in %s", when, app))
 	w.hooks.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	var said restic.FirstWords
-	code, err := w.Exec(ctx, in, args, &said)
-	for when == "after" && w.unreached(in, err) && sleep.For(ctx, time.Second) == nil {
-		code, err = w.Exec(ctx, in, args, &said)
-	}
-	if err == nil && code != 0 {
-		err = fmt.Errorf("its exit code is %d: %s", code, bytes.TrimSpace(said))
-	}
-	if err != nil {
+	if err := w.run(ctx, in, args, limit, when == "after"); err != nil {
 		w.hooks.Lock()
 		defer w.hooks.Unlock()
 		w.lack(when+":"+app, err)
 	}
 }
 
+// run runs a command in an instance; with insist again until its node answers.
+func (s *Service) run(ctx context.Context, in *model.Task, args []string, limit time.Duration, insist bool) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	var said restic.FirstWords
+	code, err := s.Exec(ctx, in, args, &said)
+	for insist && ctx.Err() == nil && s.unreached(in, err) {
+		if sleep.For(ctx, time.Second) != nil {
+			return err
+		}
+		code, err = s.Exec(ctx, in, args, &said)
+	}
+	switch said = bytes.TrimSpace(said); {
+	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
+		return fmt.Errorf("it has not ended within %s (backup.timeout in the app file)", limit)
+	case err != nil || code == 0:
+		return err
+	case len(said) == 0:
+		return fmt.Errorf("its exit code is %d, and it has written nothing to standard error", code)
+	}
+	return fmt.Errorf("its exit code is %d: %s", code, said)
+}
+
 // unreached reports whether err, of Exec, may only mean that the node of an instance did not answer.
-func (w *writer) unreached(in *model.Task, err error) bool {
-	now := state.Tasks.Get(w.Store.Snapshot(), in.ID)
+func (s *Service) unreached(in *model.Task, err error) bool {
+	now := state.Tasks.Get(s.Store.Snapshot(), in.ID)
 	return model.CodeOf(err) == model.CodeUnavailable && now != nil && now.Status.State == model.TaskRunning
 }

@@ -39,6 +39,7 @@ func TestHooks(t *testing.T) {
 	app("/test/db", "db", model.BackupHooks{Before: []string{"dump"}, After: []string{"thaw"}})
 	app("/test/web", "wiki", model.BackupHooks{Before: []string{"freeze"}, After: []string{"thaw"}})
 	m.Run("db.1", "/test/db", "agent")
+	m.Deploy(model.AppSpec{ID: "/test/migrate", Instances: 1, Explicit: true, Once: true, Backup: &model.BackupHooks{Before: []string{"dump"}}})
 
 	var did []string
 	fail, away := map[string]error{}, false
@@ -125,6 +126,31 @@ func (m *moving) Backup(ctx context.Context, name string, w io.Writer) error {
 		return errors.New("connection reset")
 	}
 	return m.Volumes.Backup(ctx, name, w)
+}
+
+// A volume that somebody removes meanwhile is only missed by apps of the backup's state.
+func TestVolumeThatIsRemovedDuringABackup(t *testing.T) {
+	m := newMaster(t, "m")
+	at, volumes := Place{Repository: t.TempDir(), Password: "correct horse"}, m.Volumes
+	for _, used := range []bool{false, true} {
+		name, want := fmt.Sprint("used-", used), []string(nil)
+		m.volume(t, name, "text")
+		if used {
+			want = []string{volumeDir + name}
+			m.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: name, Path: "/data"}}})
+			m.Must(&command.RegisterNode{Node: model.Node{ID: "id-agent", Name: "agent", Role: model.RoleAgent, Status: model.NodeReady, Level: command.Speaks}})
+			m.Run("db.1", "/test/db", "agent")
+		}
+		m.Volumes = &moving{volumes, func() {
+			if used {
+				m.Observe("db.1", model.TaskFinished, nil)
+			}
+			m.Must(&command.DeleteVolume{Name: name})
+		}}
+		if b, err := m.Create(t.Context(), at, 0, quiet); err != nil || !slices.Equal(b.Missing, want) {
+			t.Errorf("%s: %q are missing, %v", name, b.Missing, err)
+		}
+	}
 }
 
 func TestVolumeIsCopiedFromItsNextMaster(t *testing.T) {

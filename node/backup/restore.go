@@ -34,24 +34,24 @@ type Restored struct {
 // id is empty and that is beyond doubt. The cluster keeps its own identity, CA and nodes. Apps
 // start when everything is here.
 func (s *Service) Restore(ctx context.Context, p Place, id string, report func(string)) (Restored, error) {
-	return s.read(ctx, p, id, report, (*reader).restore)
+	return s.read(ctx, p, id, "", report, (*reader).restore)
 }
 
 // RestoreVolume adds one volume of a backup to this cluster, as a snapshot with the time of the backup in its name.
 // Nothing that the cluster has is changed. The id is that of Restore.
 func (s *Service) RestoreVolume(ctx context.Context, p Place, id, volume string, report func(string)) (Restored, error) {
-	return s.read(ctx, p, id, report, func(r *reader, ctx context.Context, out *Restored) error { return r.volume(ctx, volume, out) })
+	return s.read(ctx, p, id, " --volume "+volume, report, func(r *reader, ctx context.Context, out *Restored) error { return r.volume(ctx, volume, out) })
 }
 
-// read finds a backup, which cannot be deleted while use runs.
-func (s *Service) read(ctx context.Context, p Place, id string, report func(string), use func(*reader, context.Context, *Restored) error) (out Restored, err error) {
+// read finds a backup, which cannot be deleted while use runs. flags end the commands that errors suggest.
+func (s *Service) read(ctx context.Context, p Place, id, flags string, report func(string), use func(*reader, context.Context, *Restored) error) (out Restored, err error) {
 	repo, err := p.open(ctx)
 	if err != nil {
 		return out, err
 	}
 	defer repo.Close()
 	err = repo.Reading(ctx, func(ctx context.Context) error {
-		from, err := find(ctx, repo, p, id)
+		from, err := find(ctx, repo, p, id, flags)
 		if err != nil {
 			return err
 		}
@@ -70,7 +70,7 @@ func (s *Service) read(ctx context.Context, p Place, id string, report func(stri
 }
 
 // find returns the backup whose id begins with id, or the newest.
-func find(ctx context.Context, repo *restic.Repository, p Place, id string) (restic.Snapshot, error) {
+func find(ctx context.Context, repo *restic.Repository, p Place, id, flags string) (restic.Snapshot, error) {
 	all, damage := backups(ctx, repo)
 	if damage != nil && (id == "" || !errors.Is(damage, restic.ErrDamaged)) { // the damaged one may be the newest
 		return restic.Snapshot{}, damage
@@ -85,13 +85,13 @@ func find(ctx context.Context, repo *restic.Repository, p Place, id string) (res
 	case len(all) > 1 && id != "":
 		return restic.Snapshot{}, model.Errorf(model.CodeInvalid, "%d backups begin with %s", len(all), id).Try("give more of the id")
 	case id == "":
-		err = checkNewest(all, p)
+		err = checkNewest(all, p, flags)
 	}
 	return all[len(all)-1], err
 }
 
 // checkNewest returns an error if the user may not want the newest backup. A cluster can be filled only once.
-func checkNewest(all []restic.Snapshot, p Place) error {
+func checkNewest(all []restic.Snapshot, p Place, flags string) error {
 	newest := map[string]string{} // by id of the cluster
 	for _, s := range all {
 		b := describe(s)
@@ -100,16 +100,16 @@ func checkNewest(all []restic.Snapshot, p Place) error {
 	if len(newest) > 1 {
 		return model.Errorf(model.CodeConflict, "%s has backups of %d clusters", p.Repository, len(newest)).
 			Because("their newest are: %s", strings.Join(slices.Sorted(maps.Values(newest)), "; ")).
-			Try("name one: appliance backup restore %s BACKUP; nothing was changed", p.Repository)
+			Try("name one: appliance backup restore %s BACKUP%s; nothing was changed", p.Repository, flags)
 	}
 	last := describe(all[len(all)-1])
 	if last.Flaws() == "" {
 		return nil
 	}
-	fix := fmt.Sprintf("to do without these parts: appliance backup restore %s %s", p.Repository, last.ID)
+	fix := fmt.Sprintf("to do without these parts: appliance backup restore %s %s%s", p.Repository, last.ID, flags)
 	if i := lastComplete(all, last.Damaged...); i >= 0 {
 		b := describe(all[i])
-		fix = fmt.Sprintf("restore the one of %s (%s): appliance backup restore %s %s; %s", b.Time.Local().Format(time.DateTime), cmp.Or(b.Flaws(), "it is complete"), p.Repository, b.ID, fix)
+		fix = fmt.Sprintf("restore the one of %s (%s): appliance backup restore %s %s%s; %s", b.Time.Local().Format(time.DateTime), cmp.Or(b.Flaws(), "it is complete"), p.Repository, b.ID, flags, fix)
 	}
 	return model.Errorf(model.CodeConflict, "the newest backup is not complete").Because("%s", last.Flaws()).Try("%s; nothing was changed", fix)
 }

@@ -3,11 +3,14 @@ package demo
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
 	"appliance/node/api"
@@ -15,8 +18,8 @@ import (
 )
 
 // TestCareOfVolumes does to Notejam's volume what an operator does: it moves it, upgrades and stops its master,
-// returns to a snapshot, clones and resizes it, and makes a backup. Then all machines are lost, and one command brings
-// the notes back on another one.
+// returns to a snapshot, clones and resizes it, and makes a backup. The master of another backup crashes. Then all
+// machines are lost, and one command brings the notes back on another one.
 func TestCareOfVolumes(t *testing.T) {
 	t.Parallel()
 	needs.Root(t)
@@ -80,6 +83,7 @@ func TestCareOfVolumes(t *testing.T) {
 
 	saved := filepath.Join(t.TempDir(), "saved")
 	c.check(os.CopyFS(saved, os.DirFS(c.onHost(repository))))
+	c.losesBackup("backup", "create", repository, "--password-file", password)
 	c.must("lab", "down")
 	c = newCare(t, "mm3")
 	c.check(os.CopyFS(c.onHost(repository), os.DirFS(saved)))
@@ -171,6 +175,31 @@ func (c care) handsOver(volume string, end func(master string)) {
 	if v := c.volume(volume); v.Primary == before.Primary || !v.Handed {
 		c.check(fmt.Errorf("%s has not handed the volume over: %+v", before.PrimaryName, v.Volume))
 	}
+}
+
+// losesBackup checks that an app goes on which a backup has frozen, if the master that makes it crashes.
+func (c care) losesBackup(backup ...string) {
+	c.t.Helper()
+	const app = `name: cold
+build: {files: {root: /}, env: {PATH: /usr/bin:/bin}, cmd: [sleep, "3600"]}
+app:
+  instances: 1
+  volumes: [{name: cold, path: /data}]
+  backup: {before: [sh, -c, ": >/data/frozen; sleep 3600"], after: [mv, /data/frozen, /data/thawed]}
+`
+	dir := c.t.TempDir()
+	c.check(errors.Join(os.MkdirAll(filepath.Join(dir, "root/etc"), 0o755), os.WriteFile(filepath.Join(dir, "appliance.yaml"), []byte(app), 0o644)))
+	c.check(exec.CommandContext(c.t.Context(), "sh", "-c", collect, filepath.Join(dir, "root"), "/bin/sh", "/usr/bin/sleep", "/usr/bin/mv").Run())
+	c.must("build", dir)
+	c.must("deploy", "cold")
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, cancel := context.WithCancel(c.t.Context())
+	defer cancel()
+	running.Go(func() { _, _ = c.run(ctx, backup...) }) // it fails
+	c.eventually(func(ctx context.Context) error { return c.prints(ctx, "frozen", "volumes", "ls", "cold") })
+	c.must("lab", "kill", "mm1")
+	c.eventually(func(ctx context.Context) error { return c.prints(ctx, "thawed", "volumes", "ls", "cold") })
 }
 
 // visitor waits until the app answers on the first machine.

@@ -1,0 +1,150 @@
+package backup
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"strings"
+	"sync"
+	"time"
+
+	"appliance/raft/command"
+	"appliance/raft/model"
+	"appliance/raft/sleep"
+	"appliance/raft/state"
+)
+
+// A backup holds hookLease from its commands before a copy to those after it. The holder is a random word, and the ids of
+// the tasks that need a command after the copy. So the cluster knows them if the master is lost, and no other backup lets an
+// app go on that this one has frozen.
+const (
+	hookLease    = "backup-hooks"
+	hookLeaseTTL = 15 * time.Second
+)
+
+// hold is hookLease while it is extended.
+type hold struct {
+	*Service
+	holder string
+	stop   func() // ends the extensions
+
+	mu    sync.Mutex
+	epoch uint64
+	until time.Time // nobody else has had the lease before this time
+}
+
+// hold takes hookLease for some tasks. The caller must call release or stop.
+func (s *Service) hold(ctx context.Context, tasks []string) (*hold, error) {
+	h := &hold{Service: s, holder: rand.Text() + " " + strings.Join(tasks, " ")}
+	if err := h.take(ctx); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // commands after the copy run after an interruption, too
+	var extending sync.WaitGroup
+	extending.Go(func() {
+		for sleep.For(ctx, hookLeaseTTL/5) == nil {
+			_ = h.take(ctx) // kept says whether it has mattered
+		}
+	})
+	h.stop = func() { cancel(); extending.Wait() }
+	return h, nil
+}
+
+func (h *hold) take(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, recordTime)
+	defer cancel()
+	now := time.Now()
+	take := &command.TakeLease{Name: hookLease, Holder: h.holder, At: now.UTC(), TTL: hookLeaseTTL}
+	res, err := command.Do(ctx, h.Proposer, take)
+	if err != nil {
+		return err
+	}
+	var lease model.Lease
+	err = res.Decode(&lease)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if err == nil && (h.epoch == 0 || h.epoch == lease.Epoch) {
+		h.epoch, h.until = lease.Epoch, take.HeldUntil(now)
+	}
+	return err
+}
+
+// kept returns an error if another master may have run the commands after the copy already.
+func (h *hold) kept() error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if time.Now().After(h.until) {
+		return errors.New("this master has lost contact with the cluster, which may have let the app go on during the copy")
+	}
+	return nil
+}
+
+func (h *hold) release(ctx context.Context) {
+	h.stop()
+	ctx, cancel := context.WithTimeout(ctx, recordTime)
+	defer cancel()
+	if _, err := command.Do(ctx, h.Proposer, &command.ReleaseLease{Name: hookLease, Holder: h.holder}); err != nil {
+		h.Log.Warn("the cluster does not know that the commands after a backup have run, and will repeat them", "err", err)
+	}
+}
+
+// holdInTurn is hold after other backups have run their commands.
+func (w *writer) holdInTurn(ctx context.Context, tasks []string) (*hold, error) {
+	waiting := sync.OnceFunc(func() { w.report("waiting for the commands of another backup") })
+	for {
+		if w.settle(ctx, w.Store.Snapshot()) {
+			if h, err := w.hold(ctx, tasks); model.CodeOf(err) != model.CodeConflict {
+				return h, err
+			}
+		}
+		waiting()
+		if err := sleep.For(ctx, time.Second); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// Lead runs the commands after the copy for backups whose master is lost, until ctx ends. The leader calls it.
+func (s *Service) Lead(ctx context.Context) {
+	for ctx.Err() == nil {
+		if snap := s.Store.Snapshot(); s.settle(ctx, snap) {
+			_ = snap.Wait(ctx, state.Leases.Name)
+		}
+		_ = sleep.For(ctx, time.Second)
+	}
+}
+
+// settle reports whether hookLease is released. If it has expired instead, settle does what its holder has left undone.
+func (s *Service) settle(ctx context.Context, snap *state.Snapshot) (released bool) {
+	lease := state.Leases.Get(snap, hookLease)
+	if lease == nil || lease.Expires.IsZero() {
+		return true
+	}
+	if time.Now().Before(lease.Expires) {
+		return false
+	}
+	_, ids, _ := strings.Cut(lease.Holder, " ")
+	h, err := s.hold(ctx, strings.Fields(ids))
+	if err != nil {
+		return false // another master does it, or the next attempt
+	}
+	var all sync.WaitGroup
+	for id := range strings.FieldsSeq(ids) {
+		t := state.Tasks.Get(snap, id)
+		if t == nil || t.Status.State != model.TaskRunning {
+			continue
+		}
+		if hooks := specOf(snap, state.Apps.Get(snap, t.App)).Backup; hooks != nil && len(hooks.After) > 0 {
+			all.Go(func() {
+				err := s.run(ctx, t, hooks.After, hooks.Limit(), true)
+				s.Log.Warn("the master of a backup was lost, so this one has run the command after the copy", "task", id, "err", err)
+			})
+		}
+	}
+	if all.Wait(); ctx.Err() != nil {
+		h.stop() // the lease expires again
+	} else {
+		h.release(ctx)
+	}
+	return false
+}

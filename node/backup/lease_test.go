@@ -1,0 +1,175 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"appliance/raft/command"
+	"appliance/raft/command/commandtest"
+	"appliance/raft/model"
+	"appliance/raft/sleep"
+	"appliance/raft/state"
+)
+
+// frozen is a cluster with an app that backups freeze.
+type frozen struct {
+	*commandtest.Cluster
+	t *testing.T
+
+	mu  sync.Mutex
+	did []string
+}
+
+// member is one of its masters.
+type member struct {
+	*writer
+	cluster *frozen
+	cut     atomic.Bool
+}
+
+func withFrozenApp(t *testing.T, test func(*frozen)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &frozen{Cluster: commandtest.New(), t: t}
+		c.Node("agent", "10.0.0.9", model.RoleAgent)
+		c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Backup: &model.BackupHooks{Before: []string{"freeze"}, After: []string{"thaw"}}})
+		c.Run("db.1", "/test/db", "agent")
+		test(c)
+	})
+}
+
+// master returns a master whose commands take a minute.
+func (c *frozen) master(name string) *member {
+	m := &member{cluster: c}
+	m.writer = &writer{report: quiet, Service: &Service{Config{Store: c.Store, Proposer: m, Log: slog.New(slog.DiscardHandler),
+		Exec: func(ctx context.Context, _ *model.Task, args []string, _ io.Writer) (int, error) {
+			if m.cut.Load() {
+				return 0, errors.New("cut off")
+			}
+			c.mu.Lock()
+			c.did = append(c.did, args[0]+" by "+name)
+			c.mu.Unlock()
+			return 0, sleep.For(ctx, time.Minute)
+		}}}}
+	return m
+}
+
+func (c *frozen) after(d time.Duration, want ...string) {
+	c.t.Helper()
+	time.Sleep(d)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !slices.Equal(c.did, want) {
+		c.t.Errorf("%q, want %q", c.did, want)
+	}
+	c.did = nil
+}
+
+func (m *member) Propose(ctx context.Context, c command.Command) (command.Result, error) {
+	if m.cut.Load() {
+		return command.Result{}, errors.New("no leader")
+	}
+	return m.cluster.Propose(ctx, c)
+}
+
+// backUp starts a backup, and returns a function that waits for what it lacks.
+func (m *member) backUp() (lacks func(want ...string)) {
+	t, ended := m.cluster.t, make(chan error, 1)
+	go func() { ended <- m.volumes(t.Context(), m.Store.Snapshot()) }()
+	synctest.Wait()
+	return func(want ...string) {
+		t.Helper()
+		if err := <-ended; err != nil || !slices.Equal(m.tags, want) {
+			t.Errorf("it has the tags %q, want %q; %v", m.tags, want, err)
+		}
+	}
+}
+
+func (m *member) lead() (stop func()) {
+	ctx, stop := context.WithCancel(m.cluster.t.Context())
+	go m.Lead(ctx)
+	return stop
+}
+
+func TestAppGoesOnWhenTheMasterOfABackupIsLost(t *testing.T) {
+	withFrozenApp(t, func(c *frozen) {
+		a := c.master("a")
+		stop := c.master("leader").lead()
+		lacks := a.backUp()
+		c.after(30*time.Second, "freeze by a")
+		a.cut.Store(true)
+		c.after(hookLeaseTTL+2*time.Second, "thaw by leader")
+		stop() // during the command
+		defer c.master("next").lead()()
+		c.after(hookLeaseTTL+2*time.Second, "thaw by next")
+		lacks("without:before:/test/db", "without:after:/test/db")
+		c.after(time.Hour)
+		if l := state.Leases.Get(c.Store.Snapshot(), hookLease); !l.Expires.IsZero() {
+			t.Errorf("the lease is still held: %+v", l)
+		}
+	})
+}
+
+// Its copy may be from after the leader has let the app go on.
+func TestBackupOfAMasterThatWasAwayIsIncomplete(t *testing.T) {
+	for away, want := range map[time.Duration][]string{hookLeaseTTL / 2: nil, 2 * hookLeaseTTL: {"without:before:/test/db"}} {
+		withFrozenApp(t, func(c *frozen) {
+			a := c.master("a")
+			defer c.master("leader").lead()()
+			lacks := a.backUp()
+			a.cut.Store(true)
+			time.Sleep(away)
+			a.cut.Store(false)
+			lacks(want...)
+		})
+	}
+}
+
+func TestBackupsFreezeInTurn(t *testing.T) {
+	withFrozenApp(t, func(c *frozen) {
+		defer c.master("leader").lead()()
+		for _, lacks := range []func(...string){c.master("a").backUp(), c.master("b").backUp()} {
+			lacks()
+		}
+		c.after(time.Hour, "freeze by a", "thaw by a", "freeze by b", "thaw by b")
+	})
+}
+
+// A leader of an older release does not know the lease.
+func TestNextBackupEndsWhatALostOneHasBegun(t *testing.T) {
+	withFrozenApp(t, func(c *frozen) {
+		a := c.master("a")
+		lost := a.backUp()
+		a.cut.Store(true)
+		lost("without:before:/test/db", "without:after:/test/db")
+		c.master("b").backUp()()
+		c.after(0, "freeze by a", "thaw by b", "freeze by b", "thaw by b")
+	})
+}
+
+func TestNothingIsFrozenThatTheClusterDoesNotKnowOf(t *testing.T) {
+	withFrozenApp(t, func(c *frozen) {
+		a := c.master("a")
+		a.Proposer = &member{cluster: c}
+		a.Proposer.(*member).cut.Store(true)
+		a.backUp()("without:before:/test/db")
+		c.after(0)
+	})
+}
+
+func TestCommandThatTakesTooLong(t *testing.T) {
+	withFrozenApp(t, func(c *frozen) {
+		err := c.master("a").run(c.t.Context(), state.Tasks.Get(c.Store.Snapshot(), "db.1"), []string{"freeze"}, 2*time.Second, true)
+		if err == nil || !strings.Contains(err.Error(), "within 2s (backup.timeout") {
+			t.Error(err)
+		}
+	})
+}
