@@ -73,11 +73,11 @@ so; their output is in journalctl -u appliance-backup.`,
 		if off != (len(args) == 0) {
 			return model.Errorf(model.CodeInvalid, "the repository is missing, or one too many").Try("appliance backup schedule REPOSITORY; to end it: appliance backup schedule --off")
 		}
-		if _, err := exec.LookPath("systemctl"); err != nil {
-			return model.Errorf(model.CodeUnavailable, "this machine has no systemd").Because("%v", err).Try("make a first backup, and have cron run: appliance backup create REPOSITORY --existing --keep 30 --password-file FILE")
-		}
 		if off {
 			return a.endSchedule(cmd)
+		}
+		if !hasSystemd() {
+			return model.Errorf(model.CodeUnavailable, "this machine does not run systemd").Try("make a first backup, and have cron run: appliance backup create REPOSITORY --existing --keep 30 --password-file FILE")
 		}
 		where, err := repository(args[0])
 		if err != nil {
@@ -129,6 +129,9 @@ func checkSchedule(where, at string, keep int) (every time.Duration, err error) 
 	}
 	if err != nil || strings.ContainsAny(at, "\n%") {
 		return 0, model.Errorf(model.CodeInvalid, "%q is not a time", at).Because("%.200s", strings.TrimSpace(string(out))).Try("such as 03:00, hourly, weekly or Mon..Fri 22:00")
+	}
+	if strings.Contains(string(out), "Next elapse: never") {
+		return 0, model.Errorf(model.CodeInvalid, "%q is in the past", at).Try("name a time that comes again, such as 03:00, hourly or weekly")
 	}
 	var last time.Time
 	for _, m := range regexp.MustCompile(`: \w{3} ([\d-]{10} [\d:]{8}) UTC`).FindAllSubmatch(out, -1) {
@@ -209,10 +212,10 @@ func (a *app) endSchedule(cmd *cobra.Command) error {
 }
 
 func removeTimer() error {
-	if err := systemctl([]string{"disable", "--now", backupUnit + ".timer"}); err != nil {
+	if err := systemctl([]string{"disable", "--now", backupUnit + ".timer"}); err != nil && hasSystemd() {
 		return err
 	}
-	if err := errors.Join(os.Remove(unitPath(".timer")), os.Remove(unitPath(".service")), os.Remove(backupSecret), os.RemoveAll(backupEnv)); err != nil {
+	if err := errors.Join(os.Remove(unitPath(".timer")), os.Remove(unitPath(".service")), os.Remove(backupSecret), os.RemoveAll(backupEnv)); err != nil || !hasSystemd() {
 		return err
 	}
 	return systemctl([]string{"daemon-reload"})

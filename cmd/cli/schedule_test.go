@@ -32,6 +32,8 @@ func TestBackupUnits(t *testing.T) {
 		{"s3:https://host:9000/bucket/path", "weekly", 1, true},
 		{"sftp:me@host:/backup", "weekly", 1, true},
 		{"/mnt/backup", "sometimes", 1, false},
+		{"/mnt/backup", "2020-01-01", 1, false},
+		{"/mnt/backup", "2020-01-01 03:00 UTC", 1, false},
 		{"/mnt/backup", "", 1, false},
 		{"/mnt/backup", "03:00\nOnBootSec=1", 1, false},
 		{"/mnt/backup", "--help", 1, false},
