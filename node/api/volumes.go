@@ -162,7 +162,30 @@ func (s *Server) createVolume(ctx context.Context, in *NewVolume) (any, error) {
 	return in, nil
 }
 
+// checkAppSizes refuses a limit that the next instance of an app would replace with the size in its app file.
+func checkAppSizes(snap *state.Snapshot, in *ResizeVolume) error {
+	if v := state.Volumes.Get(snap, in.Name); v == nil || v.Local {
+		return nil
+	}
+	for t := range state.Tasks.All(snap) {
+		if !t.Live() {
+			continue
+		}
+		for _, c := range command.Claims(snap, t) {
+			if c.Volume == in.Name && !c.ReadOnly && in.MaxBytes < uint64(c.Size)<<20 {
+				return model.Errorf(model.CodeConflict, "volume %s cannot have this limit", in.Name).
+					Because("%s has size: %d for it, and its next instance would set that again", t.App, c.Size).
+					Try("change or remove size in the app file, deploy that, and repeat this command")
+			}
+		}
+	}
+	return nil
+}
+
 func (s *Server) resizeVolume(ctx context.Context, in *ResizeVolume) (any, error) {
+	if err := checkAppSizes(s.Store.Snapshot(), in); err != nil {
+		return nil, err
+	}
 	_, err := command.Do(ctx, s.Proposer, &command.ResizeVolume{Name: in.Name, MaxBytes: in.MaxBytes, At: time.Now().UTC()})
 	return in, err
 }

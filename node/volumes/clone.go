@@ -15,8 +15,12 @@ import (
 
 // Clone makes the volume to, with what from has at one moment. Apps can use from meanwhile. A new volume has the limit
 // of from, and is for all environments. With replace, to must exist and no task may mount it; it loses its data, and
-// keeps its settings. This master serves the new volume.
+// keeps its settings. If it was removed, a snapshot of it brings it back, with the settings of that. This master serves
+// the new volume.
 func (v *Service) Clone(ctx context.Context, from, to string, replace bool) error {
+	if replace && state.Volumes.Get(v.Store.Snapshot(), to) == nil && isSnapshot(from, to) {
+		return v.clone(ctx, from, to, false, func(source model.Volume) *model.Volume { return &source })
+	}
 	return v.clone(ctx, from, to, replace, func(source model.Volume) *model.Volume {
 		if replace {
 			return state.Volumes.Get(v.Store.Snapshot(), to)
@@ -43,10 +47,19 @@ func (v *Service) Import(ctx context.Context, of *model.Volume, at time.Time, in
 	return name, v.finish(ctx, made, err, of, false)
 }
 
+// snapshotTime is the layout of the end of a snapshot's name.
+const snapshotTime = ".20060102-150405"
+
+// isSnapshot reports whether name is that of a snapshot of a volume.
+func isSnapshot(name, of string) bool {
+	at, err := time.Parse(snapshotTime, name[max(0, len(name)-len(snapshotTime)):])
+	return err == nil && snapshotName(of, at) == name
+}
+
 // snapshotName shortens a name that leaves no room for the time. A checksum stands for its end, where the volumes of
 // instances differ.
 func snapshotName(of string, at time.Time) string {
-	suffix := at.UTC().Format(".20060102-150405")
+	suffix := at.UTC().Format(snapshotTime)
 	if !model.ValidVolumeName(of+suffix) && model.ValidVolumeName(of) {
 		of = fmt.Sprintf("%.38s-%08x", of, crc32.ChecksumIEEE([]byte(of)))
 	}

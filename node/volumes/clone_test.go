@@ -53,6 +53,11 @@ func TestSnapshotAndRestore(t *testing.T) {
 		t.Errorf("into a volume that does not exist: %v", err)
 	}
 
+	c.Must(&command.DeleteVolume{Name: name})
+	if err := v.Clone(t.Context(), snapshot, name, true); err != nil || get(name).Env != "test" || get(name).MaxBytes != 1<<30 {
+		t.Errorf("into its volume, which was removed: %+v, %v", get(name), err)
+	}
+
 	c.Must(&command.PutVolume{Volume: model.Volume{Name: "unreadable", Primary: "gone"}})
 	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: name, Path: "/data"}}})
 	c.Run("db.1", "/test/db", "mm1")

@@ -6,6 +6,7 @@ package volumes
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"os"
@@ -147,7 +148,8 @@ func identified(snap *state.Snapshot, identity string) *model.Volume {
 
 // Mount implements agent.Volumes.
 func (v *Service) Mount(ctx context.Context, name string) (string, error) {
-	vol := state.Volumes.Get(v.Store.Snapshot(), name)
+	snap := v.Store.Snapshot()
+	vol := state.Volumes.Get(snap, name)
 	if vol == nil {
 		return "", model.Errorf(model.CodeUnavailable, "volume %s does not exist", name).Because("it was removed").
 			Try("deploy the app again: that creates a new, empty volume")
@@ -157,8 +159,11 @@ func (v *Service) Mount(ctx context.Context, name string) (string, error) {
 	}
 	spec := v.spec(vol.Identity())
 	if err := mount.Mount(ctx, spec); err != nil {
-		return "", model.Errorf(model.CodeUnavailable, "volume %s cannot be mounted", name).Because("%v", err).
-			Try("the node that serves it must be alive; see which one it is: appliance volumes")
+		fix := "the node that serves it must be alive; see which one it is: appliance volumes"
+		if env, n := state.Environments.Get(snap, vol.Env), state.Nodes.Get(snap, v.Node.ID); env != nil && n != nil && !env.Selects(n) {
+			fix = fmt.Sprintf("only nodes of %s may mount it; use another name, or a copy for all environments: appliance volumes clone %s NAME", env.Name, name)
+		}
+		return "", model.Errorf(model.CodeUnavailable, "volume %s cannot be mounted", name).Because("%v", err).Try("%s", fix)
 	}
 	return spec.Target, nil
 }

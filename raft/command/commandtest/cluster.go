@@ -85,7 +85,10 @@ func (c *Cluster) Raise() {
 	for n := range state.Nodes.All(c.Store.Snapshot()) {
 		raise.Nodes = append(raise.Nodes, command.NodeLevel{Node: n.ID, Level: command.Speaks})
 	}
-	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c"}}, raise)
+	if state.Clusters.Count(c.Store.Snapshot()) == 0 {
+		c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c"}})
+	}
+	c.Must(raise)
 }
 
 // Status sets the status of a node.
