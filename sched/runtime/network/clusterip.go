@@ -279,7 +279,8 @@ func oneOf(n int, instances *nftables.Set) []expr.Any {
 	)
 }
 
-// originallyTo matches packets of connections that were opened to an address in p.
+// originallyTo matches packets of connections that were opened to an address in p. google/nftables v0.3.0 can name no
+// other direction, and makes the kernel log a harmless "invalid length" (findings/nftables-reply-direction.sh).
 func originallyTo(p netip.Prefix) []expr.Any {
 	return []expr.Any{
 		&expr.Ct{Key: expr.CtKeyDST, Register: 1}, // Direction 0: as the connection began
