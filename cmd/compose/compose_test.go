@@ -347,6 +347,7 @@ func TestNothingIsIgnoredInSilence(t *testing.T) {
 		{name: "one with an unknown option", service: "volumes: ['sly:/data']", refusal: "option sec=krb5"},
 		{name: "one without a server", service: "volumes: ['nowhere:/data']", refusal: "name no directory of an NFS server"},
 		{name: "a tmpfs with programs", service: "tmpfs: '/tmp:exec,size=1m,mode=1777'", warning: "web: exec has no effect on the tmpfs /tmp"},
+		{name: "a mode that is not octal", service: "volumes: [{type: tmpfs, target: /t, tmpfs: {mode: 1777}}]", warning: "write 01777"},
 		{name: "a port of this machine only", service: "ports: ['127.0.0.1:81:80']", warning: "web: port 81 is not open on this machine"},
 		{name: "another constraint", service: "deploy: {placement: {constraints: ['node.role == manager']}}", warning: "node.role"},
 		{name: "a missing secret", service: "secrets: [unset]", refusal: "UNSET_SECRET is not set"},

@@ -75,7 +75,7 @@ func Load(ctx context.Context, o Options) (*Loaded, error) {
 	files := &verbatim{dir: dir, copies: map[string]string{}, homes: map[string]string{}}
 	profiles := cli.WithDefaultProfiles(o.Profiles...)
 	project, err := cli.NewProjectOptions(nil, cli.WithWorkingDirectory(home), cli.WithOsEnv, cli.WithEnvFiles(o.EnvFiles...), cli.WithDotEnv,
-		profiles, cli.WithName(o.Project), cli.WithResourceLoader(files), cli.WithoutUnnecessaryResources, cli.WithLoadOptions(loader.WithUnsupportedAttributesCheck(patterns(), out.report)))
+		profiles, cli.WithName(o.Project), cli.WithResourceLoader(files), cli.WithoutUnnecessaryResources, cli.WithLoadOptions(withNumbers, loader.WithUnsupportedAttributesCheck(patterns(), out.report)))
 	if err != nil {
 		return nil, invalid(o.Files[0], err)
 	}

@@ -41,11 +41,7 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 				directories = append(directories, v.Source)
 			}
 		case types.VolumeTypeTmpfs:
-			mount := model.Tmpfs{Path: v.Target}
-			if v.Tmpfs != nil {
-				mount.Size = mebibytes(int64(v.Tmpfs.Size))
-			}
-			o.Tmpfs = append(o.Tmpfs, mount)
+			o.Tmpfs = append(o.Tmpfs, c.longTmpfs(s, v))
 		default:
 			c.refuse(s.Name, "mounts a volume of type %s at %s: use a named volume", v.Type, v.Target)
 		}
@@ -86,6 +82,19 @@ func (c *converter) tmpfs(s *types.ServiceConfig, dir, options string) model.Tmp
 		}
 	}
 	return mount
+}
+
+// longTmpfs converts a volume of the type tmpfs.
+func (c *converter) longTmpfs(s *types.ServiceConfig, v types.ServiceVolumeConfig) model.Tmpfs {
+	t := cmp.Or(v.Tmpfs, &types.ServiceVolumeTmpfs{})
+	options := fmt.Sprintf("size=%d", max(0, t.Size))
+	if t.Mode != 0 {
+		options += fmt.Sprintf(",mode=%o", t.Mode)
+	}
+	if meant, err := strconv.ParseUint(fmt.Sprint(t.Mode), 8, 12); err == nil && meant&0o700 == 0o700 && t.Mode&0o700 != 0o700 {
+		c.warn(s.Name, "the tmpfs %s gets the mode %#o, because %d is a decimal number: write %#o", v.Target, t.Mode, t.Mode, meant)
+	}
+	return c.tmpfs(s, v.Target, options)
 }
 
 // tmpfsOptions are the options that every tmpfs has anyway.

@@ -83,3 +83,38 @@ volumes:
 		}
 	}
 }
+
+// Numbers that YAML would print in another way are quoted, see verbatim. They still are numbers.
+func TestNumbersInEveryNotation(t *testing.T) {
+	t.Setenv("COUNT", "2")
+	for written, want := range map[string]uint32{"0755": 0o755, "0o700": 0o700, `"0750"`: 0o750, `"750"`: 0o750, "493": 0o755, "0x1ed": 0o755, `"${UNSET:-0711}"`: 0o711} {
+		services, p := convert(t, strings.ReplaceAll(`
+x-shared: &file {path: /f, content: 1.10, mode: MODE}
+include: [more.yaml]
+services:
+  web:
+    image: x
+    volumes: [{type: tmpfs, target: /t, tmpfs: {mode: MODE}}]
+    secrets: [{source: s, mode: MODE}]
+    configs: [{source: c, mode: MODE}]
+    build: {context: ., secrets: [{source: s, mode: MODE}]}
+  extended:
+    image: x
+    x-appliance: {instances: "${COUNT}", resources: {cpus: 0.50}, env: {ZIP: 01234}, killGrace: 1.50, container: {init: True, files: [*file]}}
+secrets: {s: {file: more.yaml}}
+configs: {c: {content: a}}
+`, "MODE", written), "more.yaml", "services: {more: {image: x, volumes: [{type: tmpfs, target: /t, tmpfs: {mode: 01777}}]}}")
+		web, extended := services["web"].Spec.Container, services["extended"].Spec
+		for i, got := range []uint32{web.Tmpfs[0].Mode, web.Files[0].Mode, web.Files[1].Mode, extended.Container.Files[0].Mode} {
+			if got != want {
+				t.Errorf("%s: mode %d is %#o", written, i, got)
+			}
+		}
+		if extended.Instances != 2 || extended.Resources.CPUs != 0.5 || extended.Env["ZIP"] != "01234" || !extended.Container.Init || extended.Container.Files[0].Content != "1.10" {
+			t.Errorf("%+v, %+v", extended, extended.Container)
+		}
+		if got := services["more"].Spec.Container.Tmpfs[0].Mode; got != 0o1777 || len(p.Warnings) > 0 {
+			t.Errorf("%#o, %q", got, p.Warnings)
+		}
+	}
+}
