@@ -223,16 +223,19 @@ func (c *converter) bind(s *types.ServiceConfig, v types.ServiceVolumeConfig, sp
 		return false
 	}
 	if v.ReadOnly || c.machine.Node == "" {
-		f, err := c.machine.Read(v.Source)
-		uid, gid := c.owners(s, f)
-		switch {
-		case err == nil && private(f):
-			name := notInSecretNames.ReplaceAllString(c.out.Name+"-"+c.segments[s.Name]+path.Clean(v.Target), "-")
-			o.Files = append(o.Files, model.ContainerFile{Path: v.Target, Secret: name, Mode: f.Mode, UID: uid, GID: gid})
-			c.out.Secrets = append(c.out.Secrets, Secret{name, f.Content})
-			return false
-		case err == nil && utf8.Valid(f.Content):
-			o.Files = append(o.Files, model.ContainerFile{Path: v.Target, Content: string(f.Content), Mode: f.Mode, UID: uid, GID: gid})
+		if f, err := c.machine.Read(v.Source); err == nil && (private(f) || utf8.Valid(f.Content)) {
+			file := model.ContainerFile{Path: v.Target, Mode: f.Mode}
+			file.UID, file.GID = c.owners(s, f)
+			if private(f) {
+				file.Secret = notInSecretNames.ReplaceAllString(c.out.Name+"-"+c.segments[s.Name]+path.Clean(v.Target), "-")
+				c.out.Secrets = append(c.out.Secrets, Secret{file.Secret, f.Content})
+			} else {
+				file.Content = string(f.Content)
+			}
+			o.Files = append(o.Files, file)
+			if !v.ReadOnly {
+				c.warn(s.Name, "it cannot write to %s, which is a copy because this machine runs no apps: add :ro, or use a named volume", v.Target)
+			}
 			return false
 		}
 	}

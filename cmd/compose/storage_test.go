@@ -118,3 +118,17 @@ configs: {c: {content: a}}
 		}
 	}
 }
+
+// A file that travels cannot be written, which the user must know unless the mount says so.
+func TestWritableFileOfAMachineWithoutApps(t *testing.T) {
+	dir := write(t, "compose.yaml", "services: {web: {image: x, volumes: ['./a:/written', './a:/read:ro']}}")
+	for _, mode := range []uint32{0o644, 0o600} {
+		p, err := Convert(load(t, dir, "compose.yaml"), Machine{Read: func(string) (File, error) { return File{Content: []byte("a"), Mode: mode}, nil }})
+		if err != nil {
+			t.Fatal(why(err))
+		}
+		if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "cannot write to /written") {
+			t.Errorf("%#o: %q", mode, p.Warnings)
+		}
+	}
+}
