@@ -123,9 +123,10 @@ func validateFiles(f *faults, spec *model.AppSpec) {
 		f.check(file.Secret == "" || model.AppSecretName(file.Secret), at+"/secret", "%q cannot be the name of a secret", file.Secret)
 		f.check(file.Secret != "" || file.Path != "", at+"/path", "is missing")
 		if to := file.Target(); to != "" {
-			name, secret := strings.CutPrefix(to, model.SecretsPath+"/")
 			f.check(absolute(to) && to != "/" && to != model.SecretsPath, at+"/path", "%q must be a clean absolute path of a file", to)
-			f.check(!absolute(to) || !secret || model.ValidSecretName(name), at+"/path", "%q cannot be the name of a file in %s", name, model.SecretsPath)
+			if err := file.CheckPlace(); err != nil && absolute(to) {
+				f.add(at+"/path", "%v", err)
+			}
 			unique(f, paths, to, at+"/path", "path %s is used twice")
 		}
 		f.check(file.Mode <= 0o777, at+"/mode", "%#o has more than permissions; use a value such as 0440", file.Mode)

@@ -142,7 +142,7 @@ var Fields = []Field{
 	{service, "storage_opt", Ignored, "", nil},
 
 	{service, "secrets configs", Works, "", nil},
-	{service + ".secrets.[]", "source target mode uid gid", Works, "", nil},
+	{service + ".secrets.[]", "source target mode uid gid", Works, "a target in a subdirectory of /run/secrets is refused; other directories work", nil},
 	{service + ".configs.[]", "source target mode uid gid", Works, "", nil},
 
 	{service, "cpus mem_limit pids_limit", Works, "mem_limit and pids_limit are limits; cpus is a share, which counts while the processors are busy. A node has room as long as the sums fit", nil},
@@ -197,7 +197,7 @@ var Fields = []Field{
 	{"networks.*", "driver", Ignored, "", oneOf("bridge", "overlay", "default")},
 	{"networks.*", "ipam driver_opts labels enable_ipv4 enable_ipv6", Ignored, "use names instead of addresses", nil},
 	{"networks.*", "internal", Refused, "the services could reach the internet", nil},
-	{"secrets.*", "file environment name external", Works, "stored as a secret of the cluster, encrypted", nil},
+	{"secrets.*", "file environment name external", Works, "stored as a secret of the cluster, encrypted. It cannot be empty. An external one must exist: `appliance secret put NAME`", nil},
 	{"secrets.*.external", "name", Works, "", nil},
 	{"secrets.*", "driver driver_opts template_driver", Refused, "the value would be another one", nil},
 	{"secrets.*", "labels", Ignored, "", nil},

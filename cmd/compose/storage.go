@@ -56,6 +56,11 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 	for _, f := range s.Configs {
 		c.config(s, types.FileReferenceConfig(f), o)
 	}
+	for _, f := range o.Files {
+		if err := f.CheckPlace(); err != nil {
+			c.refuse(s.Name, "cannot have the file %s: %v", f.Path, err)
+		}
+	}
 	return directories
 }
 
@@ -294,10 +299,14 @@ func (c *converter) secret(s *types.ServiceConfig, f types.FileReferenceConfig, 
 			read, err := c.machine.Read(source.File)
 			if err != nil {
 				c.refuse(s.Name, "needs the secret %s: %v", f.Source, err)
+			} else if len(read.Content) == 0 {
+				c.refuse(s.Name, "needs the secret %s, whose file %s is empty: write the value into it, or remove the secret from the service", f.Source, source.File)
 			}
 			value = read.Content
 		} else if len(value) == 0 {
-			c.refuse(s.Name, "needs the secret %s, and the variable %s is not set", f.Source, source.Environment)
+			c.refuse(s.Name, "needs the secret %s, and the variable %s is not set or is empty", f.Source, source.Environment)
+		} else if len(value) > model.MaxSecret {
+			c.refuse(s.Name, "needs the secret %s, which has more than %d KiB: put it into a volume", f.Source, model.MaxSecret>>10)
 		}
 		if !slices.ContainsFunc(c.out.Secrets, func(o Secret) bool { return o.Name == name }) {
 			c.out.Secrets = append(c.out.Secrets, Secret{name, value})

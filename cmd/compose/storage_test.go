@@ -132,3 +132,23 @@ func TestWritableFileOfAMachineWithoutApps(t *testing.T) {
 		}
 	}
 }
+
+// The cluster would refuse these only after other secrets are stored, since a plan leaves new secrets out.
+func TestImpossibleSecrets(t *testing.T) {
+	t.Setenv("LARGE", strings.Repeat("x", model.MaxSecret+1))
+	for _, c := range []struct{ service, want string }{
+		{"secrets: [empty]", "web: needs the secret empty, whose file "},
+		{"secrets: [large]", "web: needs the secret large, which has more than 64 KiB"},
+		{"secrets: [{source: s, target: /run/secrets/db/pw}]", "web: cannot have the file /run/secrets/db/pw: /run/secrets cannot have directories"},
+		{"secrets: [{source: s, target: db/pw}]", "/run/secrets/db/pw"},
+		{"secrets: [{source: s, target: .env}]", "/run/secrets/.env"},
+		{"configs: [{source: c, target: /run/secrets/db/c}]", "/run/secrets/db/c"},
+		{"secrets: [{source: s, target: /run/db/pw}, {source: s, target: pw}]", "<nil>"},
+	} {
+		dir := write(t, "empty", "", "s", "s", "compose.yaml", fmt.Sprintf(`{services: {web: {image: x, %s}},
+  secrets: {s: {file: s}, empty: {file: empty}, large: {environment: LARGE}}, configs: {c: {content: c}}}`, c.service))
+		if _, err := Convert(load(t, dir, "compose.yaml"), here); !strings.Contains(why(err), c.want) {
+			t.Errorf("%s: %s, want %s", c.service, why(err), c.want)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package model
 
 import (
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -41,7 +42,7 @@ type Tmpfs struct {
 
 // ContainerFile is a file that the container can read: a secret or a text.
 type ContainerFile struct {
-	Path    string  `json:"path,omitempty"`          // default for a secret: /run/secrets/NAME
+	Path    string  `json:"path,omitempty"`          // default for a secret: /run/secrets/NAME. That directory cannot have subdirectories
 	Secret  string  `json:"secret,omitempty"`        // name of a secret; excludes content
 	Content string  `json:"content,omitempty"`       // stored in the release, for all who may read that
 	Mode    uint32  `json:"mode,omitempty"`          // permission bits; default: 0444, for a secret 0400 if the user is a number
@@ -62,6 +63,19 @@ func (f *ContainerFile) Target() string {
 		return SecretsPath + "/" + f.Secret
 	}
 	return f.Path
+}
+
+// CheckPlace refuses a path that cannot be in SecretsPath. Agents mount that directory read-only and create only files in
+// it, so nothing can be mounted further below.
+func (f *ContainerFile) CheckPlace() error {
+	name, within := strings.CutPrefix(f.Target(), SecretsPath+"/")
+	switch {
+	case !within || ValidSecretName(name):
+		return nil
+	case strings.Contains(name, "/"):
+		return fmt.Errorf("%s cannot have directories: use a path directly in it, or one elsewhere, such as /run/%s", SecretsPath, name)
+	}
+	return fmt.Errorf("%q cannot be the name of a file in %s: use up to 128 letters, digits, '_' and, after the first, '-' and '.'", name, SecretsPath)
 }
 
 // ContainerOptions returns the options of the spec's container, never nil.
