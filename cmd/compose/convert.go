@@ -36,6 +36,8 @@ type Service struct {
 	Build   *Build // nil if the image exists
 	// Directories are the paths of this machine that the service mounts, see MakeDirectories.
 	Directories []string
+	// External are the names of its volumes that must exist, and must not be created for it.
+	External []string
 
 	withoutEntrypoint bool                     // of the image, whose CMD runs alone
 	checkTimes        *types.HealthCheckConfig // for the image's own check
@@ -333,6 +335,7 @@ func (c *converter) service(s *types.ServiceConfig) Service {
 		c.refuse(s.Name, "%s is not valid: %v", Extension, err)
 		out.portless = nil
 	}
+	out.External = c.external(&out.Spec)
 	out.choosePorts()
 	return out
 }

@@ -118,6 +118,18 @@ func (c *converter) volumeName(key string) string {
 	return c.out.Name + "-" + key + "-{env}"
 }
 
+// external returns the names of the volumes of a spec that the file declares as external.
+func (c *converter) external(spec *model.AppSpec) (names []string) {
+	for _, m := range spec.Volumes {
+		for key, v := range c.Volumes {
+			if bool(v.External) && c.volumeName(key) == m.Name {
+				names = append(names, m.Name)
+			}
+		}
+	}
+	return names
+}
+
 // share marks the volumes to which a service must let others write, unless its extension has set them. Jobs do not count
 // for a service that stays: they may write beside it, and the cluster goes on keeping a second instance of it away.
 func (c *converter) share(s *Service) {

@@ -152,3 +152,15 @@ func TestImpossibleSecrets(t *testing.T) {
 		}
 	}
 }
+
+func TestExternalVolumesAreThoseThatAreMounted(t *testing.T) {
+	services, _ := convert(t, `
+services:
+  db: {image: x, volumes: ["own:/own", "plain:/plain", "named:/named:ro"]}
+  replaced: {image: x, volumes: ["plain:/plain"], x-appliance: {volumes: [{name: other, path: /plain}]}}
+volumes: {own: {name: mine}, plain: {external: true}, named: {external: true, name: "old-{env}"}}
+`)
+	if db, replaced := services["db"].External, services["replaced"].External; !reflect.DeepEqual(db, []string{"plain", "old-{env}"}) || replaced != nil {
+		t.Errorf("%q, %q", db, replaced)
+	}
+}

@@ -87,6 +87,9 @@ func New(ctx context.Context, files *compose.Loaded, to Target) (*Project, error
 	if err := p.checkRoutes(ctx); err != nil {
 		return nil, err
 	}
+	if err := p.checkVolumes(ctx); err != nil {
+		return nil, err
+	}
 	return p, p.readVersions(ctx)
 }
 
@@ -145,6 +148,27 @@ func (p *Project) checkRoutes(ctx context.Context) error {
 			}
 			return model.Errorf(model.CodeConflict, "%s cannot have port 80 for %s", s.Name, map[bool]string{true: "all host names", false: mine.Host}[mine.Host == "*"]).
 				Because("%s has it", routes[i].App).Try("give the service a host name of its own: %s: {routes: [{host: shop.example.com}]}", compose.Extension)
+		}
+	}
+	return nil
+}
+
+// checkVolumes refuses a project whose external volumes do not exist: the cluster would create empty ones.
+func (p *Project) checkVolumes(ctx context.Context) error {
+	if !slices.ContainsFunc(p.Services, func(s compose.Service) bool { return len(s.External) > 0 }) {
+		return nil
+	}
+	var volumes []api.VolumeView
+	if err := p.API.Get(ctx, "/volumes", &volumes); err != nil {
+		return err
+	}
+	for _, s := range p.Services {
+		for _, name := range s.External {
+			name = strings.NewReplacer("{env}", p.Env, "{instance}", "0").Replace(name)
+			if !slices.ContainsFunc(volumes, func(v api.VolumeView) bool { return v.Name == name }) {
+				return model.Errorf(model.CodeNotFound, "there is no volume %s", name).Because("%s mounts it, and an external volume is not created", s.Name).
+					Try("compare the name with: appliance volumes; or create an empty one: appliance volumes create %s", name)
+			}
 		}
 	}
 	return nil
