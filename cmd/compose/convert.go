@@ -152,6 +152,13 @@ type extension struct {
 	Accept []string `json:"accept"`
 }
 
+// volumeExtension is that of a volume at the top level. The fields are those of model.VolumeMount.
+type volumeExtension struct {
+	Size   int   `json:"size"`
+	Local  bool  `json:"local"`
+	Shared *bool `json:"shared"` // nil: if it has several writers
+}
+
 // converter converts one project.
 type converter struct {
 	*Loaded
@@ -160,6 +167,7 @@ type converter struct {
 	segments map[string]string // segment of the app's id, by service
 	accepted []string          // fields that the user agrees to do without
 	refused  []string
+	settings map[string]volumeExtension // of the volumes that have any, by their key in the file
 	// acceptable are refused fields that are ignored if the user accepts that.
 	acceptable []string
 	warnings   map[string][]string // names of services, by the text
@@ -176,6 +184,7 @@ func Convert(l *Loaded, m Machine) (*Project, error) {
 	}
 	c.accepted = ext.Accept
 	c.classify()
+	c.readSettings()
 	for _, name := range l.ServiceNames() {
 		id := segment(name)
 		if other := c.serviceOf(id); other != "" {
@@ -335,6 +344,7 @@ func (c *converter) service(s *types.ServiceConfig) Service {
 		c.refuse(s.Name, "%s is not valid: %v", Extension, err)
 		out.portless = nil
 	}
+	c.dropped(s, &spec, &out.Spec)
 	out.External = c.external(&out.Spec)
 	out.choosePorts()
 	return out

@@ -76,6 +76,19 @@ const (
 	resources = deploy + ".resources"
 )
 
+// checked returns Fields, and a row for each object in which the extension has no meaning.
+func checked() []Field {
+	rows := slices.Clone(Fields)
+	done := map[string]bool{"": true, service: true, "volumes.*": true}
+	for _, f := range Fields {
+		if !done[f.In] {
+			done[f.In] = true
+			rows = append(rows, Field{f.In, Extension, Ignored, "write it at the top of the file, directly at a service, or at a volume of the top level", nil})
+		}
+	}
+	return rows
+}
+
 // Fields has every field of the Compose specification. A row without effect also
 // covers the fields below it.
 var Fields = []Field{

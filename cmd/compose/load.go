@@ -162,7 +162,7 @@ func readFile(path string) ([]byte, error) {
 // patterns returns the fields to look for.
 func patterns() []loader.UnsupportedAttributePattern {
 	var out []loader.UnsupportedAttributePattern
-	for _, f := range Fields {
+	for _, f := range checked() {
 		if f.Effect == Works {
 			continue
 		}
@@ -175,11 +175,12 @@ func patterns() []loader.UnsupportedAttributePattern {
 
 // report notes the fields that are not supported.
 func (l *Loaded) report(found []loader.UnsupportedAttribute) {
+	rows := checked()
 	for _, a := range found {
-		for i, f := range Fields {
+		for i, f := range rows {
 			for _, pattern := range f.Paths() {
 				if a.Path.Matches(tree.Path(pattern)) {
-					l.Findings = append(l.Findings, finding(a.Path, tree.Path(pattern), &Fields[i]))
+					l.Findings = append(l.Findings, finding(a.Path, tree.Path(pattern), &rows[i]))
 				}
 			}
 		}

@@ -31,6 +31,7 @@ func withNumbers(o *loader.Options) {
 		}
 	}
 	all.add(service+"."+Extension, reflect.TypeFor[model.AppSpec]())
+	all.add("volumes.*."+Extension, reflect.TypeFor[volumeExtension]())
 	o.Interpolate.TypeCastMapping = all
 }
 

@@ -3,6 +3,7 @@ package compose
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"path"
 	"regexp"
 	"slices"
@@ -35,7 +36,11 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 				c.anonymous(s, v)
 				continue
 			}
-			spec.Volumes = append(spec.Volumes, model.VolumeMount{Name: c.volumeName(v.Source), Path: v.Target, ReadOnly: v.ReadOnly})
+			mount := model.VolumeMount{Name: c.volumeName(v.Source), Path: v.Target, ReadOnly: v.ReadOnly, Local: c.settings[v.Source].Local}
+			if !v.ReadOnly {
+				mount.Size = c.settings[v.Source].Size
+			}
+			spec.Volumes = append(spec.Volumes, mount)
 		case types.VolumeTypeBind:
 			if c.bind(s, v, spec, o) && (v.Bind == nil || bool(v.Bind.CreateHostPath)) {
 				directories = append(directories, v.Source)
@@ -118,6 +123,65 @@ func (c *converter) volumeName(key string) string {
 	return c.out.Name + "-" + key + "-{env}"
 }
 
+// readSettings reads the extensions of the volumes.
+func (c *converter) readSettings() {
+	c.settings = map[string]volumeExtension{}
+	for _, key := range slices.Sorted(maps.Keys(c.Volumes)) {
+		v := c.Volumes[key]
+		if v.Extensions[Extension] == nil {
+			continue
+		}
+		written := slices.ContainsFunc(slices.Collect(maps.Values(c.Services)), func(s types.ServiceConfig) bool {
+			return slices.ContainsFunc(s.Volumes, func(m types.ServiceVolumeConfig) bool { return m.Source == key && !m.ReadOnly })
+		})
+		var ext volumeExtension
+		switch err := decode(v.Extensions[Extension], &ext); {
+		case err != nil:
+			c.refuse("", "%s of the volume %s is not valid: %v; it may have size (in MiB), local and shared", Extension, key, err)
+		case knownOptions(map[string]any{"type": v.DriverOpts["type"], "o": v.DriverOpts["o"]}):
+			c.refuse("", "%s of the volume %s is only for volumes of the cluster: remove it, or driver_opts", Extension, key)
+		case ext.Size != 0 && !written:
+			c.warn("", "the size of the volume %s has no effect: no service writes to it", key)
+		}
+		c.settings[key] = ext
+	}
+}
+
+// dropped warns of what the service mounts and its extension has taken away.
+func (c *converter) dropped(s *types.ServiceConfig, before, after *model.AppSpec) {
+	kept := mountPoints(after)
+	for _, at := range mountPoints(before) {
+		if !slices.Contains(kept, at) {
+			c.warn(s.Name, "%s is not mounted, because %s replaces all of volumes or container: add it there", at, Extension)
+		}
+	}
+	for _, v := range s.Volumes {
+		if _, has := c.settings[v.Source]; has && listsVolumes(s) {
+			c.warn(s.Name, "%s of the volume %s has no effect, because that of the service has volumes", Extension, v.Source)
+		}
+	}
+}
+
+// mountPoints returns the paths of the volumes, tmpfs and files in a container.
+func mountPoints(spec *model.AppSpec) (paths []string) {
+	for _, m := range spec.Volumes {
+		paths = append(paths, m.Path)
+	}
+	for _, m := range spec.ContainerOptions().Tmpfs {
+		paths = append(paths, m.Path)
+	}
+	for _, f := range spec.ContainerOptions().Files {
+		paths = append(paths, f.Target())
+	}
+	return paths
+}
+
+// listsVolumes reports whether the extension of a service replaces its volumes.
+func listsVolumes(s *types.ServiceConfig) bool {
+	ext, _ := s.Extensions[Extension].(map[string]any)
+	return ext["volumes"] != nil
+}
+
 // external returns the names of the volumes of a spec that the file declares as external.
 func (c *converter) external(spec *model.AppSpec) (names []string) {
 	for _, m := range spec.Volumes {
@@ -134,7 +198,7 @@ func (c *converter) external(spec *model.AppSpec) (names []string) {
 // for a service that stays: they may write beside it, and the cluster goes on keeping a second instance of it away.
 func (c *converter) share(s *Service) {
 	file := c.Services[s.Name]
-	if ext, _ := file.Extensions[Extension].(map[string]any); ext["volumes"] != nil {
+	if listsVolumes(&file) {
 		return
 	}
 	overlaps := file.Deploy != nil && file.Deploy.UpdateConfig != nil && file.Deploy.UpdateConfig.Order == "start-first"
@@ -150,10 +214,22 @@ func (c *converter) share(s *Service) {
 				others, staying = true, staying || c.machine.Older || !other.Spec.Once
 			}
 		}
-		if staying && !s.Spec.Once {
+		m.Shared = s.Spec.Instances > 1 || staying || others && (s.Spec.Once || overlaps || scaled)
+		var wanted *bool
+		for _, v := range file.Volumes {
+			if v.Target == m.Path {
+				wanted = c.settings[v.Source].Shared
+			}
+		}
+		switch {
+		case wanted != nil && *wanted:
+			m.Shared = true
+		case s.Spec.Once:
+		case wanted != nil && m.Shared:
+			c.refuse(s.Name, "is not the only writer of the volume at %s, which has shared: false: run one instance at a time, and add :ro where a service only reads", m.Path)
+		case staying:
 			c.warn(s.Name, "the volume at %s has several writers, so nothing keeps a second instance of a database away from it: add :ro where a service only reads", m.Path)
 		}
-		m.Shared = s.Spec.Instances > 1 || staying || others && (s.Spec.Once || overlaps || scaled)
 	}
 }
 

@@ -164,3 +164,53 @@ volumes: {own: {name: mine}, plain: {external: true}, named: {external: true, na
 		t.Errorf("%q, %q", db, replaced)
 	}
 }
+
+func TestSettingsOfVolumes(t *testing.T) {
+	t.Setenv("SIZE", "50")
+	services, p := convert(t, `
+services:
+  db: {image: x, volumes: ["data:/data", "both:/both"]}
+  reader: {image: x, volumes: ["data:/data:ro", "both:/both"]}
+volumes:
+  data: {x-appliance: {size: "${SIZE}", local: True, shared: false}}
+  both: {x-appliance: {shared: true}}
+`)
+	both := model.VolumeMount{Name: "shop-both-{env}", Path: "/both", Shared: true}
+	for name, want := range map[string][]model.VolumeMount{
+		"db":     {{Name: "shop-data-{env}", Path: "/data", Size: 50, Local: true}, both},
+		"reader": {{Name: "shop-data-{env}", Path: "/data", ReadOnly: true, Local: true}, both},
+	} {
+		if got := services[name].Spec.Volumes; !reflect.DeepEqual(got, want) || len(p.Warnings) > 0 {
+			t.Errorf("%s: %+v, %q", name, got, p.Warnings)
+		}
+	}
+}
+
+func TestExtensionIsNotIgnoredInSilence(t *testing.T) {
+	const mount = `volumes: ["data:/v"], `
+	for _, c := range []struct{ service, volume, rest, want string }{
+		{service: mount, volume: "x-appliance: {sise: 50}", want: `cannot run here as it is: x-appliance of the volume data is not valid: json: unknown field "sise"`},
+		{service: mount, volume: "driver_opts: {type: tmpfs}, x-appliance: {size: 50}", want: "is only for volumes of the cluster"},
+		{service: mount + "scale: 2", volume: "x-appliance: {shared: false}", want: "web: is not the only writer of the volume at /v"},
+		{service: `volumes: ["data:/v:ro"]`, volume: "x-appliance: {size: 50}", want: "the size of the volume data has no effect"},
+		{service: mount + "x-appliance: {volumes: [{name: w, path: /w}]}", want: "web: /v is not mounted, because x-appliance replaces"},
+		{service: mount + "x-appliance: {volumes: [{name: w, path: /v}]}", volume: "x-appliance: {local: true}", want: "web: x-appliance of the volume data has no effect"},
+		{service: mount + "x-appliance: {volumes: [{name: w, path: /v}]}"},
+		{service: "tmpfs: /t, x-appliance: {container: {init: true}}", want: "web: /t is not mounted"},
+		{service: "configs: [c], x-appliance: {container: {init: true}}", rest: "configs: {c: {content: c}}", want: "web: /c is not mounted"},
+		{service: "deploy: {x-appliance: {instances: 2}}", want: "web: deploy.x-appliance has no effect"},
+		{service: "volumes: [{type: volume, source: data, target: /v, x-appliance: {size: 50}}]", want: "web: volumes.x-appliance has no effect"},
+		{service: "networks: [n]", rest: "networks: {n: {x-appliance: {a: b}}}", want: "n: networks.x-appliance has no effect"},
+		{service: "labels: {x-appliance: a}, deploy: {x-other: a}"},
+	} {
+		dir := write(t, "compose.yaml", fmt.Sprintf(`{services: {web: {image: x, %s}}, volumes: {data: {%s}}, %s}`, c.service, c.volume, c.rest))
+		p, err := Convert(load(t, dir, "compose.yaml"), here)
+		got := why(err)
+		if err == nil {
+			got = strings.Join(p.Warnings, "\n")
+		}
+		if !strings.Contains(got, c.want) || c.want == "" && got != "" {
+			t.Errorf("%+v: %s", c, got)
+		}
+	}
+}
