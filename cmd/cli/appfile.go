@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -77,9 +76,7 @@ func loadAppFile(path string) (*appFile, error) {
 			Try("deploy it, which also builds its images: appliance deploy -f %s", path)
 	}
 	var f appFile
-	dec := json.NewDecoder(bytes.NewReader(asJSON))
-	dec.DisallowUnknownFields()
-	err = dec.Decode(&f)
+	err = model.ExplainType("", model.DecodeStrict(asJSON, &f))
 	if err == nil {
 		_, err = model.ParseSpec(f.App, model.DecodeStrict)
 	}

@@ -387,7 +387,7 @@ func decode(ext, into any) error {
 	if err != nil {
 		return err
 	}
-	return model.DecodeStrict(raw, into)
+	return model.ExplainType("", model.DecodeStrict(raw, into))
 }
 
 // jobTime is how long a service may take to complete. Compose has no limit.

@@ -190,6 +190,7 @@ func TestExtensionIsNotIgnoredInSilence(t *testing.T) {
 	const mount = `volumes: ["data:/v"], `
 	for _, c := range []struct{ service, volume, rest, want string }{
 		{service: mount, volume: "x-appliance: {sise: 50}", want: `cannot run here as it is: x-appliance of the volume data is not valid: json: unknown field "sise"`},
+		{service: mount, volume: "x-appliance: {size: 10G}", want: "size has a text where a whole number is expected; it may have size (in MiB)"},
 		{service: mount, volume: "driver_opts: {type: tmpfs}, x-appliance: {size: 50}", want: "is only for volumes of the cluster"},
 		{service: mount + "scale: 2", volume: "x-appliance: {shared: false}", want: "web: is not the only writer of the volume at /v"},
 		{service: `volumes: ["data:/v:ro"]`, volume: "x-appliance: {size: 50}", want: "the size of the volume data has no effect"},

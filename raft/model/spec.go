@@ -42,7 +42,7 @@ func ParseSpec(raw []byte, decode func([]byte, any) error) (AppSpec, error) {
 	if json.Unmarshal(raw, &whole) == nil && whole.ID != nil {
 		var s AppSpec
 		if err := decode(raw, &s); err != nil {
-			return s, err
+			return s, ExplainType("", err)
 		}
 		if s.Instances == 0 && (!s.Explicit || whole.Instances == nil) {
 			s.Instances = 1
@@ -57,14 +57,14 @@ func ParseSpec(raw []byte, decode func([]byte, any) error) (AppSpec, error) {
 		Unreachable json.RawMessage   `json:"unreachable"`
 	}{AppSpec: DefaultSpec()}
 	if err := decode(raw, &in); err != nil {
-		return in.AppSpec, err
+		return in.AppSpec, ExplainType("", err)
 	}
 	for _, one := range in.Checks {
 		const unset = math.MinInt
 		c := DefaultCheck()
 		c.KillAfter = unset
 		if err := decode(one, &c); err != nil {
-			return in.AppSpec, err
+			return in.AppSpec, ExplainType("checks", err)
 		}
 		if c.KillAfter == unset {
 			c.KillAfter = c.Failures * killFactor
@@ -74,14 +74,14 @@ func ParseSpec(raw []byte, decode func([]byte, any) error) (AppSpec, error) {
 	for _, one := range in.Routes {
 		var r Route
 		if err := decode(longForm(one), &r); err != nil {
-			return in.AppSpec, err
+			return in.AppSpec, ExplainType("routes", err)
 		}
 		in.AppSpec.Routes = append(in.AppSpec.Routes, r)
 	}
 	if in.Unreachable != nil && string(in.Unreachable) != "null" {
 		in.AppSpec.Unreachable = &Unreachable{Expunge: Duration(DefaultExpunge)}
 		if err := decode(in.Unreachable, in.AppSpec.Unreachable); err != nil {
-			return in.AppSpec, err
+			return in.AppSpec, ExplainType("unreachable", err)
 		}
 	}
 	in.Explicit = true

@@ -91,3 +91,24 @@ func TestShortFormsOfRoutes(t *testing.T) {
 		t.Error("an unknown field was ignored")
 	}
 }
+
+func TestWrongTypesAreExplained(t *testing.T) {
+	for _, c := range []struct{ spec, want string }{
+		{`{"backup": {"before": "echo hi"}}`, `backup.before has a text where a list is expected, such as [sh, -c, "echo hi"]`},
+		{`{"id": "/test/a", "aliases": "a"}`, `aliases has a text where a list is expected, such as [a, b]`},
+		{`{"command": ["sleep", 10]}`, `command has a number where a text is expected: put it in quotes`},
+		{`{"checks": [{"port": "http"}]}`, `checks.port has a text where a whole number is expected`},
+		{`{"routes": ["shop"]}`, `routes has a text where a mapping is expected, as in {name: value}`},
+		{`{"unreachable": true}`, `unreachable has true or false where a mapping is expected, as in {name: value}`},
+		{`{"instances": 1.5}`, `instances has the number 1.5 where a whole number is expected`},
+		{`{"container": {"tmpfs": [{"mode": -1}]}}`, `container.tmpfs.mode has the number -1 where a whole number from 0 is expected`},
+		{`{"resources": {"cpus": {}}}`, `resources.cpus has a mapping where a number is expected`},
+		{`{"once": "yes"}`, `once has a text where true or false is expected`},
+		{`{"volumes": {}}`, `volumes has a mapping where a list is expected, as in [{name: value}]`},
+		{`[]`, `it has a list where a mapping is expected, as in {name: value}`},
+	} {
+		if _, err := ParseSpec([]byte(c.spec), DecodeStrict); err == nil || err.Error() != c.want {
+			t.Errorf("%s: %v, want %s", c.spec, err, c.want)
+		}
+	}
+}
