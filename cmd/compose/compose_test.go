@@ -341,6 +341,8 @@ func TestNothingIsIgnoredInSilence(t *testing.T) {
 		{name: "one address only", service: "ports: ['10.0.0.1:81:80']", refusal: "ports.host_ip"},
 		{name: "Docker's socket", service: "volumes: ['/var/run/docker.sock:/var/run/docker.sock']", warning: "there is no Docker"},
 		{name: "an anonymous volume", service: "volumes: ['/data']", warning: "lost with each instance"},
+		{name: "a volume of one letter", service: "volumes: ['v:/data']", refusal: "give the volume a longer name"},
+		{name: "such a volume that is only read", service: "volumes: ['v:/data:ro']", refusal: "give the volume a longer name"},
 		{name: "a volume elsewhere", service: "volumes: ['cifs:/data']", refusal: "volumes.driver_opts"},
 		{name: "a volume of an NFS server", service: "volumes: ['nfs:/data']"},
 		{name: "one that would return errors", service: "volumes: ['slow:/data']", warning: "soft has no effect on the volume slow"},

@@ -24,6 +24,10 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 			o.Tmpfs = append(o.Tmpfs, c.tmpfs(s, v.Target, options["o"]))
 			continue
 		}
+		if strings.Index(cmp.Or(v.Source, v.Target), ":/") == 1 { // findings/compose-volume-of-one-letter.sh
+			c.refuse(s.Name, "mounts %s, whose single letter counts as a drive of Windows: give the volume a longer name", cmp.Or(v.Source, v.Target))
+			continue
+		}
 		v = c.declared(v)
 		switch v.Type {
 		case types.VolumeTypeVolume:
@@ -98,11 +102,13 @@ func (c *converter) tmpfs(s *types.ServiceConfig, dir, options string) model.Tmp
 func (c *converter) longTmpfs(s *types.ServiceConfig, v types.ServiceVolumeConfig) model.Tmpfs {
 	t := cmp.Or(v.Tmpfs, &types.ServiceVolumeTmpfs{})
 	options := fmt.Sprintf("size=%d", max(0, t.Size))
-	if t.Mode != 0 {
-		options += fmt.Sprintf(",mode=%o", t.Mode)
+	mode := uint64(t.Mode)
+	if meant, err := strconv.ParseUint(fmt.Sprint(mode), 8, 12); err == nil && meant&0o700 == 0o700 && mode&0o700 != 0o700 {
+		c.warn(s.Name, "as a decimal number, mode %d would lock even the owner out of the tmpfs %s, so it counts as octal: write %#o", mode, v.Target, meant)
+		mode = meant
 	}
-	if meant, err := strconv.ParseUint(fmt.Sprint(t.Mode), 8, 12); err == nil && meant&0o700 == 0o700 && t.Mode&0o700 != 0o700 {
-		c.warn(s.Name, "the tmpfs %s gets the mode %#o, because %d is a decimal number: write %#o", v.Target, t.Mode, t.Mode, meant)
+	if mode != 0 {
+		options += fmt.Sprintf(",mode=%o", mode)
 	}
 	return c.tmpfs(s, v.Target, options)
 }

@@ -215,3 +215,11 @@ func TestExtensionIsNotIgnoredInSilence(t *testing.T) {
 		}
 	}
 }
+
+// As a decimal number it would be 03361, and the app could not use the directory.
+func TestTmpfsModeWithoutItsZero(t *testing.T) {
+	services, _ := convert(t, "services: {web: {image: x, volumes: [{type: tmpfs, target: /t, tmpfs: {mode: 1777}}]}}")
+	if got := services["web"].Spec.Container.Tmpfs[0].Mode; got != 0o1777 {
+		t.Errorf("%#o", got)
+	}
+}
