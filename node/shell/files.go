@@ -85,8 +85,13 @@ type Tree interface {
 	Remove(name string) error
 	Symlink(target, name string) error
 	Link(old, name string) error
-	// Create opens a regular file for writing, and empties it if it exists.
+	Rename(old, name string) error
+	// Create opens a new regular file for writing. It fails if the name exists.
 	Create(name string, mode fs.FileMode) (io.WriteCloser, error)
+	// Overwrite empties a regular file and opens it for writing.
+	Overwrite(name string) (io.WriteCloser, error)
+	// Sync returns when all changes are durable.
+	Sync() error
 	// SetInfo sets mode and modification time, except those of symbolic links, and the owner if uid is not negative.
 	SetInfo(name string, info fs.FileInfo, uid, gid int) error
 }
@@ -127,18 +132,44 @@ func (d Dir) regular(name string, flags int) (*os.File, error) {
 // ReadLink implements fs.ReadLinkFS.
 func (d Dir) ReadLink(name string) (string, error) { return d.Readlink(name) }
 
-// Create implements Tree. It replaces a symbolic link, as tar does: an earlier copy may have brought it.
+// Create implements Tree.
 func (d Dir) Create(name string, mode fs.FileMode) (io.WriteCloser, error) {
-	if info, err := d.Lstat(name); err == nil && info.Mode()&fs.ModeSymlink != 0 {
-		if err := d.Remove(name); err != nil {
-			return nil, err
-		}
+	return d.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, mode)
+}
+
+// Overwrite implements Tree.
+func (d Dir) Overwrite(name string) (io.WriteCloser, error) {
+	return d.regular(name, os.O_TRUNC|os.O_WRONLY)
+}
+
+// Rename implements Tree. It fails with EBUSY if something is mounted at name. The kernel does so only for mounts of
+// this process: one of a container it would remove.
+func (d Dir) Rename(old, name string) error {
+	dir, err := d.OpenFile(path.Dir(name), unix.O_PATH|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return err
 	}
-	f, err := d.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, mode)
-	if errors.Is(err, fs.ErrExist) {
-		return d.regular(name, os.O_TRUNC|os.O_WRONLY)
+	defer dir.Close()
+	fd, err := unix.Openat2(int(dir.Fd()), path.Base(name), &unix.OpenHow{Flags: unix.O_PATH | unix.O_NOFOLLOW | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_XDEV})
+	if err == nil {
+		unix.Close(fd)
+	} else if errors.Is(err, unix.EXDEV) {
+		return &fs.PathError{Op: "rename", Path: name, Err: unix.EBUSY}
 	}
-	return f, err
+	return d.Root.Rename(old, name)
+}
+
+// Sync implements Tree. It syncs the whole file system once, which is faster than many small files one by one.
+func (d Dir) Sync() error {
+	dir, err := d.Root.Open(".")
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if err := dir.Sync(); err != nil && !errors.Is(err, unix.EINVAL) { // syncfs does not reach a mount by FUSE
+		return err
+	}
+	return os.NewSyscallError("syncfs", unix.Syncfs(int(dir.Fd())))
 }
 
 // SetInfo implements Tree.
@@ -351,12 +382,27 @@ type unpacker struct {
 	open  []*tar.Header // directories that get their time when all in them is written; their names are those in the tree
 }
 
+// unending reads an archive, whose input must not end before its end mark. Package tar takes an input that ends
+// between two files for complete.
+type unending struct{ io.Reader }
+
+func (r unending) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
+	if err == io.EOF && n > 0 {
+		err = nil
+	} else if err == io.EOF || err == io.ErrUnexpectedEOF {
+		err = model.Errorf(model.CodeInvalid, "the archive is truncated").Because("the input ends too early; only the files that were complete until then are copied").
+			Try("repeat the command with the whole archive")
+	}
+	return n, err
+}
+
 func (u *unpacker) run(r io.Reader) error {
-	archive := tar.NewReader(r)
+	archive := tar.NewReader(unending{r})
 	for {
 		h, err := archive.Next()
 		if err == io.EOF {
-			return u.leave("")
+			return cmp.Or(u.leave(""), u.tree.Sync())
 		}
 		if err != nil {
 			return err
@@ -425,10 +471,9 @@ func (u *unpacker) one(h *tar.Header, content io.Reader) error {
 	if err := u.leave(name); err != nil {
 		return err
 	}
-	mode := fs.FileMode(h.Mode) & fs.ModePerm
 	switch h.Typeflag {
 	case tar.TypeDir:
-		if err := u.tree.Mkdir(name, mode|0o700); err != nil {
+		if err := u.tree.Mkdir(name, fs.FileMode(h.Mode).Perm()|0o700); err != nil {
 			if info, _ := u.tree.Lstat(name); info == nil || !info.IsDir() {
 				return err
 			}
@@ -438,36 +483,11 @@ func (u *unpacker) one(h *tar.Header, content io.Reader) error {
 		u.open = append(u.open, &dir)
 		return nil
 	case tar.TypeSymlink, tar.TypeLink:
-		if err := u.tree.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		if h.Typeflag == tar.TypeSymlink {
-			if err := u.tree.Symlink(h.Linkname, name); err != nil {
-				return err
-			}
-			return u.finish(name, h)
-		}
-		old, err := u.place(h.Linkname, h)
-		if err != nil {
-			return err
-		}
-		return u.tree.Link(old, name)
+		return u.link(name, h)
 	case tar.TypeReg, tar.TypeGNUSparse:
-	default:
-		return fmt.Errorf("%s: a file of type %q", h.Name, h.Typeflag)
+		return u.file(name, h, content)
 	}
-	if info, _ := u.tree.Lstat(name); info != nil && info.Mode()&fs.ModeSymlink != 0 && name == path.Join(u.dir, u.name) {
-		return model.Errorf(model.CodeInvalid, "%s is a link", name).Try("name what it leads to")
-	}
-	f, err := u.tree.Create(name, mode)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(f, content)
-	if err = errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	return u.finish(name, h)
+	return fmt.Errorf("%s: a file of type %q", h.Name, h.Typeflag)
 }
 
 // leave finishes the directories that do not contain next.

@@ -3,15 +3,21 @@ package shell
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"errors"
+	"fmt"
+	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
+	"appliance/raft/model"
 	"appliance/raft/needs"
 
 	"golang.org/x/sys/unix"
@@ -85,12 +91,8 @@ func TestArchivesOfTar(t *testing.T) {
 		{"a b", "/new", "new", "one", true},
 		{"a .", "/new", "new", "one", true},
 	} {
-		archive, err := exec.Command("tar", append([]string{"-c", "-C", from}, strings.Fields(c.files)...)...).Output()
-		if err != nil {
-			t.Fatal(err)
-		}
 		to := tree(t, map[string]string{"dst/old": ""})
-		err = Unpack(bytes.NewReader(archive), to, c.to, Belonging(-1, -1))
+		err := Unpack(bytes.NewReader(tarOf(t, from, strings.Fields(c.files)...)), to, c.to, Belonging(-1, -1))
 		if got, _ := os.ReadFile(filepath.Join(to, c.file)); (err != nil) != c.fails || string(got) != c.content {
 			t.Errorf("%s to %s: %.20q, %v", c.files, c.to, got, err)
 		}
@@ -236,4 +238,142 @@ func TestReplacedFileIsCopiedWhole(t *testing.T) {
 	if err := PackTree(&archive, replacing{Dir{root}}, "a", "a"); err != nil || !bytes.Contains(archive.Bytes(), []byte("a longer one")) {
 		t.Error("it is cut:", err)
 	}
+}
+
+// tarOf returns what tar makes of some files of a directory.
+func tarOf(t *testing.T, dir string, args ...string) []byte {
+	t.Helper()
+	archive, err := exec.Command("tar", append([]string{"-c", "-C", dir}, args...)...).Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return archive
+}
+
+// expect checks that a directory has just these files, in the form of tree.
+func expect(t *testing.T, dir string, want map[string]string) {
+	t.Helper()
+	got := map[string]string{}
+	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return err
+		}
+		content, _ := os.ReadFile(path)
+		if link, err := os.Readlink(path); err == nil {
+			content = []byte("->" + link)
+		}
+		got[strings.TrimPrefix(path, dir+"/")] = string(content)
+		return nil
+	})
+	if err != nil || !maps.Equal(got, want) {
+		t.Errorf("the files are %.40q, not %.40q: %v", got, want, err)
+	}
+}
+
+func TestUnpackReplacesNames(t *testing.T) {
+	long := strings.Repeat("n", 255)
+	files := map[string]string{"h/f": "precious", "a": "one", "b": "two", long: "long", "link": "->a", "empty": "->b"}
+	from := tree(t, files)
+	to := tree(t, map[string]string{"h/f": "old", "a": "old", long: "old", "link": "old", temporary("a"): "of a copy that crashed"})
+	if err := errors.Join(os.Link(to+"/a", to+"/b"), os.Link(from+"/h/f", from+"/g"), os.Mkdir(to+"/empty", 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	files["g"] = "precious"
+	archive := tarOf(t, from, "h", "h/f", "g", "g", "a", "b", long, "link", "empty") // a repeated name is a hard link
+	for _, dir := range []string{to, to, t.TempDir()} {
+		if err := Unpack(bytes.NewReader(archive), dir, "/", Belonging(-1, -1)); err != nil {
+			t.Error(err)
+		}
+		expect(t, dir, files)
+	}
+}
+
+func TestLinkThatFailsKeepsTheOldFile(t *testing.T) {
+	for _, h := range []*tar.Header{{Typeflag: tar.TypeLink, Linkname: "missing"}, {Typeflag: tar.TypeLink, Linkname: "../out"},
+		{Typeflag: tar.TypeLink, Linkname: "dir"}, {Typeflag: tar.TypeSymlink}, {Typeflag: tar.TypeSymlink, Name: "dir", Linkname: "f"}} {
+		var archive bytes.Buffer
+		w, files := tar.NewWriter(&archive), map[string]string{"f": "old", "dir/x": ""}
+		h.Name = cmp.Or(h.Name, "f")
+		if err := errors.Join(w.WriteHeader(h), w.Close()); err != nil {
+			t.Fatal(err)
+		}
+		to := tree(t, files)
+		if err := Unpack(&archive, to, "/", Belonging(-1, -1)); err == nil || strings.Contains(err.Error(), temporary(h.Name)) {
+			t.Errorf("%s to %q: %v", h.Name, h.Linkname, err)
+		}
+		expect(t, to, files)
+	}
+}
+
+func TestTruncatedArchive(t *testing.T) {
+	content := strings.Repeat("x", 1000)
+	archive := archiveOf(t, "f", content).Bytes()
+	for _, n := range []int{0, 100, 512, 700, 1520, 1536} {
+		for _, files := range []map[string]string{{}, {"f": "old"}} {
+			to := tree(t, files)
+			if err := Unpack(bytes.NewReader(archive[:n]), to, "/", Belonging(-1, -1)); err == nil || !strings.Contains(err.Error(), "truncated") {
+				t.Errorf("%d bytes: %v", n, err)
+			}
+			if n >= 512+len(content) { // more files may have followed
+				files["f"] = content
+			}
+			expect(t, to, files)
+		}
+	}
+}
+
+func TestFileThatDoesNotFitBesideTheOldOne(t *testing.T) {
+	to, old, next := needs.Disk(t, "1m"), strings.Repeat("o", 700<<10), strings.Repeat("n", 700<<10)
+	unpack := func(content string) error { return Unpack(archiveOf(t, "f", content), to, "/", Belonging(-1, -1)) }
+	if err := errors.Join(unpack(old), unpack(next)); model.CodeOf(err) != model.CodeExhausted {
+		t.Error(err)
+	}
+	expect(t, to, map[string]string{"f": old})
+	if err := errors.Join(unpack(""), unpack(next)); err != nil {
+		t.Error("as the error advises:", err)
+	}
+}
+
+// The kernel lets a process rename over what is mounted in another namespace, and removes that mount.
+func TestUnpackWritesMountedFilesInPlace(t *testing.T) {
+	needs.Root(t)
+	for _, mode := range []string{"rw", "ro"} {
+		dir := tree(t, map[string]string{"source": "the old text", "etc/hosts": "hidden"})
+		app := exec.CommandContext(t.Context(), "sh", "-ec", "mount --bind etc etc; mount --bind source etc/hosts; mount -o remount,bind,"+mode+" etc; echo; exec sleep 60")
+		app.Dir, app.SysProcAttr = dir, &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
+		out, _ := app.StdoutPipe()
+		if err := app.Start(); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = app.Wait() })
+		if _, err := out.Read(make([]byte, 1)); err != nil {
+			t.Fatal(err)
+		}
+		if err := Unpack(archiveOf(t, "hosts", "new"), fmt.Sprintf("/proc/%d/root", app.Process.Pid), dir+"/etc", Belonging(-1, -1)); err != nil {
+			t.Error(mode, err)
+		}
+		expect(t, dir, map[string]string{"source": "new", "etc/hosts": "hidden"})
+	}
+}
+
+// Two copies to one name use the same temporary file.
+func TestIncompleteFileOfAnotherCopyIsNotRenamed(t *testing.T) {
+	to, archive := tree(t, map[string]string{"f": "old"}), archiveOf(t, "f", "the first").Bytes()
+	r, w := io.Pipe()
+	done := make(chan error, 1)
+	go func() {
+		defer r.Close()
+		done <- Unpack(r, to, "/", Belonging(-1, -1))
+	}()
+	_, _ = w.Write(archive[:513])
+	_, _ = w.Write(archive[513:514]) // returns when the file is open
+	other := filepath.Join(to, temporary("f"))
+	if err := errors.Join(os.Remove(other), os.WriteFile(other, []byte("the s"), 0o600)); err != nil {
+		t.Error(err)
+	}
+	_, _ = w.Write(archive[514:])
+	if err := <-done; model.CodeOf(err) != model.CodeConflict {
+		t.Error(err)
+	}
+	expect(t, to, map[string]string{"f": "old"})
 }

@@ -100,7 +100,11 @@ func (v *Service) files(w http.ResponseWriter, r *http.Request, vol *model.Volum
 func fileError(err error, volume string) error {
 	var at *fs.PathError
 	_ = errors.As(err, &at)
-	switch {
+	full := model.Errorf(model.CodeExhausted, "volume %s is full", volume).Because("%v", err).
+		Try("change its limit: appliance volumes resize %s SIZE; for a local one, in the app file", volume)
+	switch e, _ := errors.AsType[*model.Error](err); {
+	case e != nil && e.Code == model.CodeExhausted:
+		return full.Because("%s", e.Why).Try("%s. Or %s", full.Fix, e.Fix)
 	case at == nil:
 		return err
 	case errors.Is(err, fs.ErrNotExist):
@@ -108,8 +112,7 @@ func fileError(err error, volume string) error {
 	case errors.Is(err, syscall.ELOOP):
 		return model.Errorf(model.CodeInvalid, "%s in volume %s is behind a symbolic link", at.Path, volume).Because("links are not followed there").Try("name the directory that the link leads to")
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
-		return model.Errorf(model.CodeExhausted, "volume %s is full", volume).Because("%v", err).
-			Try("change its limit: appliance volumes resize %s SIZE; for a local one, in the app file", volume)
+		return full
 	case errors.Is(err, client.ErrClosed), errors.Is(err, syscall.EINTR):
 		return model.Errorf(model.CodeUnavailable, "volume %s does not answer any more", volume).Because("%v", err).Try("see which master serves it, and try again: appliance volumes")
 	}
@@ -147,7 +150,11 @@ type volumeTree struct {
 
 // try runs one operation on a file and names it in the error.
 func (t *volumeTree) try(op, name string, run func(by client.Caller) error) error {
-	ctx, cancel := context.WithTimeout(t.ctx, fileTime)
+	ctx := t.ctx
+	if op == "close" || op == "remove" { // an interrupted copy still removes its incomplete file
+		ctx = context.WithoutCancel(ctx)
+	}
+	ctx, cancel := context.WithTimeout(ctx, fileTime)
 	defer cancel()
 	err := run(client.Caller{C: ctx.Done()})
 	var status proto.Status
@@ -273,18 +280,17 @@ func (t *volumeTree) Open(name string) (fs.File, error) {
 	})
 }
 
-// Create implements shell.Tree. It replaces a symbolic link, as shell.Dir does.
+// Create implements shell.Tree.
 func (t *volumeTree) Create(name string, mode fs.FileMode) (io.WriteCloser, error) {
-	f, err := t.create(name, mode)
-	if err != nil {
-		if info, _ := t.Lstat(name); info != nil && info.Mode()&fs.ModeSymlink != 0 && t.Remove(name) == nil {
-			return t.create(name, mode)
-		}
-	}
-	return f, err
+	return t.create(name, proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: uint32(mode.Perm())}, true)
 }
 
-func (t *volumeTree) create(name string, mode fs.FileMode) (io.WriteCloser, error) {
+// Overwrite implements shell.Tree.
+func (t *volumeTree) Overwrite(name string) (io.WriteCloser, error) {
+	return t.create(name, proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}, false)
+}
+
+func (t *volumeTree) create(name string, set proto.SetAttr, exclusive bool) (io.WriteCloser, error) {
 	f := &volumeFile{t: t, name: name}
 	t.buf = t.buf[:0]
 	return f, t.try("create", name, func(by client.Caller) error {
@@ -294,7 +300,7 @@ func (t *volumeTree) create(name string, mode fs.FileMode) (io.WriteCloser, erro
 		}
 		var verf [8]byte
 		rand.Read(verf[:])
-		f.f, _, err = t.c.Create(by, dir, last, proto.SetAttr{Mask: proto.Bits(proto.AttrMode, proto.AttrSize), Mode: uint32(mode.Perm())}, false, verf)
+		f.f, _, err = t.c.Create(by, dir, last, set, exclusive, verf)
 		return err
 	})
 }
@@ -331,6 +337,24 @@ func (t *volumeTree) Remove(name string) error {
 		return err
 	})
 }
+
+// Rename implements shell.Tree.
+func (t *volumeTree) Rename(old, name string) error {
+	return t.try("rename", name, func(by client.Caller) error {
+		from, was, err := t.in(by, old)
+		if err != nil {
+			return err
+		}
+		dir, last, err := t.in(by, name)
+		if err == nil {
+			err = t.c.Rename(by, from, was, dir, last)
+		}
+		return err
+	})
+}
+
+// Sync implements shell.Tree. Each change was durable when it returned.
+func (t *volumeTree) Sync() error { return nil }
 
 // Link implements shell.Tree.
 func (t *volumeTree) Link(old, name string) error {

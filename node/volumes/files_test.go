@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"net/http"
@@ -128,27 +129,11 @@ func TestFilesStayInTheVolume(t *testing.T) {
 	if err := os.WriteFile(secret, []byte("of the node"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	archive := func(headers ...*tar.Header) io.Reader {
-		var out bytes.Buffer
-		w := tar.NewWriter(&out)
-		for _, h := range headers {
-			if err := w.WriteHeader(h); err != nil {
-				t.Fatal(err)
-			}
-			if _, err := io.WriteString(w, strings.Repeat("x", int(h.Size))); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if err := w.Close(); err != nil {
-			t.Fatal(err)
-		}
-		return &out
-	}
 	link := &tar.Header{Name: "out", Typeflag: tar.TypeSymlink, Linkname: outside}
 	v := volumesForFiles(t)
 	for _, name := range []string{"shared", "local"} {
 		files := filesOf(t, v, name)
-		if _, err := files(shell.ActionUnpack, "/", archive(link)); err != nil {
+		if _, err := files(shell.ActionUnpack, "/", archiveOf(t, link)); err != nil {
 			t.Fatal(err)
 		}
 		for _, path := range []string{"out/secret", "../" + secret, "/../../.." + secret, "out"} {
@@ -159,17 +144,17 @@ func TestFilesStayInTheVolume(t *testing.T) {
 		for _, entry := range []*tar.Header{{Name: "out/secret", Typeflag: tar.TypeReg, Size: 1}, {Name: "../../secret", Typeflag: tar.TypeReg, Size: 1},
 			{Name: "hard", Typeflag: tar.TypeLink, Linkname: "out/secret"}, {Name: "hard", Typeflag: tar.TypeLink, Linkname: "../../../.." + secret},
 			{Name: strings.Repeat("deep/", 1000) + "file", Typeflag: tar.TypeReg}} {
-			if _, err := files(shell.ActionUnpack, "/", archive(entry)); err == nil {
+			if _, err := files(shell.ActionUnpack, "/", archiveOf(t, entry)); err == nil {
 				t.Errorf("%s: %s is written", name, entry.Name)
 			}
 		}
-		if _, err := files(shell.ActionUnpack, "/", archive(&tar.Header{Name: "device", Typeflag: tar.TypeChar, Devmajor: 1, Devminor: 1})); err != nil {
+		if _, err := files(shell.ActionUnpack, "/", archiveOf(t, &tar.Header{Name: "device", Typeflag: tar.TypeChar, Devmajor: 1, Devminor: 1})); err != nil {
 			t.Errorf("%s: a device is not left out: %v", name, err)
 		}
 		if _, err := files(shell.ActionList, "device", nil); model.CodeOf(err) != model.CodeNotFound {
 			t.Errorf("%s: a device is written: %v", name, err)
 		}
-		if _, err := files(shell.ActionUnpack, "/", archive(&tar.Header{Name: "out", Typeflag: tar.TypeReg, Size: 1})); err != nil {
+		if _, err := files(shell.ActionUnpack, "/", archiveOf(t, &tar.Header{Name: "out", Typeflag: tar.TypeReg, Size: 1})); err != nil {
 			t.Errorf("%s: a file does not replace a link: %v", name, err)
 		}
 	}
@@ -195,5 +180,114 @@ func TestErrorsOfFiles(t *testing.T) {
 	}
 	if _, err := files(shell.ActionList, "/", nil); err == nil || errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a volume that moved away: %v", err)
+	}
+}
+
+// archiveOf returns an archive with the given entries. Their files are full of x.
+func archiveOf(t *testing.T, headers ...*tar.Header) *bytes.Buffer {
+	var out bytes.Buffer
+	w := tar.NewWriter(&out)
+	for _, h := range headers {
+		if err := w.WriteHeader(h); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := io.WriteString(w, strings.Repeat("x", int(h.Size))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := w.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return &out
+}
+
+// withTree runs do with the files of a volume.
+func withTree(t *testing.T, v *Service, name string, do func(shell.Tree)) {
+	tree, end, err := v.tree(t.Context(), state.Volumes.Get(v.Store.Snapshot(), name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer end()
+	do(tree)
+}
+
+// sizes returns the names and sizes of the files in the directory of a volume.
+func sizes(t *testing.T, v *Service, name string) (out string) {
+	withTree(t, v, name, func(tree shell.Tree) {
+		entries, _ := fs.ReadDir(tree, ".")
+		for _, e := range entries {
+			if info, err := e.Info(); err == nil {
+				out += fmt.Sprintf("%s:%d ", e.Name(), info.Size())
+			}
+		}
+	})
+	return strings.TrimSpace(out)
+}
+
+func TestCopyKeepsOrReplacesWholeFiles(t *testing.T) {
+	v := volumesForFiles(t)
+	file := func(name string, size int64) *tar.Header { return &tar.Header{Name: name, Mode: 0o644, Size: size} }
+	link := func(name, to string) *tar.Header {
+		return &tar.Header{Name: name, Typeflag: tar.TypeLink, Linkname: to}
+	}
+	for _, name := range []string{"shared", "local"} {
+		files := filesOf(t, v, name)
+		for i, c := range []struct {
+			in           io.Reader
+			fails, after string
+		}{
+			{archiveOf(t, file("a", 1), link("a", "a"), link("b", "a"), link("b", "a")), "", "a:1 b:1"},
+			{archiveOf(t, file("a", 2), file("b", 3)), "", "a:2 b:3"},
+			{archiveOf(t, link("a", "none")), "there is no none", "a:2 b:3"},
+			{io.LimitReader(archiveOf(t, file("a", 900)), 1000), "truncated", "a:2 b:3"},
+			{io.LimitReader(archiveOf(t, file("c", 900)), 1000), "truncated", "a:2 b:3"},
+			{archiveOf(t, link("a", "b")), "", "a:3 b:3"},
+		} {
+			_, err := files(shell.ActionUnpack, "/", c.in)
+			if got := sizes(t, v, name); got != c.after || (err == nil) != (c.fails == "") || !strings.Contains(fmt.Sprint(err), c.fails) {
+				t.Errorf("%s, %d: %s, %v", name, i, got, err)
+			}
+		}
+	}
+}
+
+func TestCopyIntoAFullVolume(t *testing.T) {
+	v := volumesForFiles(t)
+	if _, err := command.Do(t.Context(), v.Proposer, &command.PutVolume{Volume: model.Volume{Name: "small", Primary: "id-mm1", InSync: []string{"id-mm1"}, MaxBytes: 4 << 20}}); err != nil {
+		t.Fatal(err)
+	}
+	v.adopt(t.Context(), v.Store.Snapshot())
+	unpack := func(size int64) error {
+		_, err := filesOf(t, v, "small")(shell.ActionUnpack, "/", archiveOf(t, &tar.Header{Name: "f", Size: size}))
+		return err
+	}
+	err := errors.Join(unpack(3_000_000), unpack(3_000_001))
+	if got, text := sizes(t, v, "small"), fmt.Sprint(err); got != "f:3000000" || !strings.Contains(text, "old file is kept") || !strings.Contains(text, "volumes resize small") {
+		t.Errorf("%s, %v", got, err)
+	}
+	if err := errors.Join(unpack(0), unpack(3_000_001)); err != nil {
+		t.Error("as the error advises:", err)
+	}
+}
+
+// then is the end of an input, at which something happens.
+type then func()
+
+func (do then) Read([]byte) (int, error) {
+	do()
+	return 0, io.EOF
+}
+
+func TestInterruptedCopyLeavesNoFile(t *testing.T) {
+	v := volumesForFiles(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	tree, end, err := v.tree(ctx, state.Volumes.Get(v.Store.Snapshot(), "shared"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer end()
+	in := io.MultiReader(io.LimitReader(archiveOf(t, &tar.Header{Name: "f", Size: 3 << 20}), 2<<20), then(cancel))
+	if err := shell.UnpackTree(in, tree, "/", shell.Kept); err == nil || sizes(t, v, "shared") != "" {
+		t.Errorf("%s, %v", sizes(t, v, "shared"), err)
 	}
 }

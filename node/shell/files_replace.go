@@ -1,0 +1,182 @@
+package shell
+
+import (
+	"archive/tar"
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"syscall"
+
+	"appliance/raft/model"
+
+	"golang.org/x/sys/unix"
+)
+
+// smallFile is the size in bytes up to which a file that replaces none is written under its own name. For such files a
+// rename would take a large part of the time.
+const smallFile = 1 << 20
+
+// temporary returns the name of a file until it is complete. It is the same each time, so that a repeated copy removes
+// what a crash or the move of a volume has left.
+func temporary(name string) string {
+	sum := sha256.Sum256([]byte(path.Base(name)))
+	return path.Join(path.Dir(name), fmt.Sprintf(".appliance-cp-%x", sum[:8]))
+}
+
+// fresh creates a temporary file, in place of one that an earlier copy has left.
+func (u *unpacker) fresh(at string, create func(at string) error) error {
+	err := create(at)
+	if errors.Is(err, fs.ErrExist) {
+		if err = u.tree.Remove(at); err == nil {
+			err = create(at)
+		}
+	}
+	return err
+}
+
+// link writes a symbolic or hard link. What has its name stays if that fails.
+func (u *unpacker) link(name string, h *tar.Header) error {
+	create := func(at string) error { return u.tree.Symlink(h.Linkname, at) }
+	if h.Typeflag == tar.TypeLink {
+		to, err := u.place(h.Linkname, h)
+		if err == nil {
+			_, err = u.tree.Lstat(to)
+		}
+		if err != nil || to == name { // tar stores a file that is named twice as a link to itself
+			return err
+		}
+		create = func(at string) error { return u.tree.Link(to, at) }
+	}
+	err := create(name)
+	if errors.Is(err, fs.ErrExist) {
+		at := temporary(name)
+		defer func() { _ = u.tree.Remove(at) }() // a rename keeps both names if they are of one file
+		err = u.fresh(at, create)
+		if old, _ := u.tree.Lstat(name); err == nil && old != nil && old.IsDir() {
+			err = u.tree.Remove(name) // only an empty one
+		}
+		if err == nil {
+			err = u.tree.Rename(at, name)
+		}
+	}
+	if err == nil && h.Typeflag == tar.TypeSymlink {
+		err = u.finish(name, h)
+	}
+	return about(name, err)
+}
+
+// file writes a regular file. It replaces a symbolic link, as tar does: an earlier copy may have brought it.
+func (u *unpacker) file(name string, h *tar.Header, content io.Reader) error {
+	old, err := u.tree.Lstat(name)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		old, err = nil, nil
+	case err != nil:
+		return err
+	case old.Mode()&fs.ModeSymlink != 0 && name == path.Join(u.dir, u.name):
+		return model.Errorf(model.CodeInvalid, "%s is a link", name).Try("name what it leads to")
+	case old.Mode()&fs.ModeSymlink == 0 && !old.Mode().IsRegular():
+		return model.Errorf(model.CodeConflict, "%s cannot be replaced by a file", name).Because("it is not a regular file").Try("remove it, or copy to another place")
+	}
+	var f io.WriteCloser
+	create := func(at string) (err error) {
+		f, err = u.tree.Create(at, fs.FileMode(h.Mode).Perm())
+		return err
+	}
+	at := name
+	if old != nil || h.Size > smallFile || create(name) != nil {
+		at = temporary(name)
+		err = u.fresh(at, create)
+	}
+	switch {
+	case err == nil:
+		err = u.complete(f, at, name, h, content)
+	case old != nil && old.Mode().IsRegular() && !linked(old) && (errors.Is(err, fs.ErrPermission) || errors.Is(err, unix.EROFS) || full(err) && h.Size == 0):
+		err = u.overwrite(name, h, content) // the directory takes no other file
+	}
+	if err = about(name, err); old != nil && full(err) {
+		return model.Errorf(model.CodeExhausted, "there is no space for the new %s", name).Because("%v; the old file is kept until the new one is complete, so both must fit", err).
+			Try("free some space, or first copy an empty file over the old one")
+	}
+	return err
+}
+
+// complete writes the new file f, which is called at, and gives it its name. After an error it is removed.
+func (u *unpacker) complete(f io.WriteCloser, at, name string, h *tar.Header, content io.Reader) error {
+	err := fill(f, content, at != name) // or a crash could leave the name with neither the old nor the new data
+	if err == nil {
+		err = u.finish(at, h)
+	}
+	if err == nil && at != name {
+		err = u.rename(at, name, h)
+	}
+	if err != nil {
+		_ = u.tree.Remove(at) // a volume may be gone
+	}
+	return err
+}
+
+// rename gives a temporary file its name. If that cannot be replaced, its file gets the content.
+func (u *unpacker) rename(at, name string, h *tar.Header) error {
+	if info, err := u.tree.Lstat(at); err != nil || info.Size() != h.Size {
+		return cmp.Or[error](err, model.Errorf(model.CodeConflict, "%s was not copied", name).Because("another copy writes it at the same time").Try("repeat the command when that has ended"))
+	}
+	err := u.tree.Rename(at, name)
+	if !errors.Is(err, unix.EBUSY) && !errors.Is(err, fs.ErrPermission) { // mounted, or of another user in a sticky directory
+		return err
+	}
+	f, err := u.tree.Open(at)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if err := u.tree.Remove(at); err != nil {
+		return err
+	}
+	return u.overwrite(name, h, io.LimitReader(f, h.Size))
+}
+
+// overwrite writes a file in place.
+func (u *unpacker) overwrite(name string, h *tar.Header, content io.Reader) error {
+	f, err := u.tree.Overwrite(name)
+	if err != nil {
+		return err
+	}
+	if err := fill(f, content, true); err != nil {
+		return model.Errorf(model.CodeConflict, "%s is incomplete now", name).Because("it could only be written in place, and that failed: %v", err).Try("copy it again")
+	}
+	return u.finish(name, h)
+}
+
+// fill writes and closes a file. That of a volume is durable when it is closed, one of a Dir only with sync.
+func fill(f io.WriteCloser, content io.Reader, sync bool) error {
+	_, err := io.Copy(f, content)
+	if file, ok := f.(*os.File); ok && sync && err == nil {
+		err = file.Sync()
+	}
+	return cmp.Or(err, f.Close())
+}
+
+// linked reports whether a file of a Dir has other names, too.
+func linked(info fs.FileInfo) bool {
+	st, ok := info.Sys().(*syscall.Stat_t)
+	return ok && st.Nlink > 1
+}
+
+func full(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
+
+// about makes an error of a tree name the file that the user knows, not the temporary one.
+func about(name string, err error) error {
+	if e, ok := errors.AsType[*fs.PathError](err); ok {
+		return &fs.PathError{Op: e.Op, Path: name, Err: e.Err}
+	}
+	if e, ok := errors.AsType[*os.LinkError](err); ok {
+		return &fs.PathError{Op: e.Op, Path: name, Err: e.Err}
+	}
+	return err
+}
