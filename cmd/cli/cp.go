@@ -123,7 +123,7 @@ func copyIn(ctx context.Context, do action, source, target string) error {
 // localPath returns the absolute path. A slash at its end stays: it must then be a directory.
 func localPath(path string) (string, error) {
 	out, err := filepath.Abs(path)
-	if strings.HasSuffix(path, "/") && out != "/" {
+	if shell.MeansDirectory(path) && out != "/" {
 		out += "/"
 	}
 	return out, err

@@ -336,9 +336,12 @@ func Belonging(uid, gid int) Owner { return func(*tar.Header) (int, int) { retur
 func Unpack(r io.Reader, root, to string, owner Owner) error {
 	name := ""
 	dir, err := within(root, to, unix.O_PATH|unix.O_DIRECTORY)
-	if errors.Is(err, unix.ENOENT) && !strings.HasSuffix(to, "/") || errors.Is(err, unix.ENOTDIR) {
+	if (errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR)) && !MeansDirectory(to) {
 		name = path.Base(to)
 		dir, err = within(root, path.Dir(path.Clean("/"+to)), unix.O_PATH|unix.O_DIRECTORY)
+	}
+	if errors.Is(err, unix.ENOTDIR) {
+		return noDirectory(to)
 	}
 	if err != nil {
 		return err
@@ -357,18 +360,26 @@ func Unpack(r io.Reader, root, to string, owner Owner) error {
 func UnpackTree(r io.Reader, tree Tree, to string, owner Owner) error {
 	u := &unpacker{tree: tree, dir: path.Clean(strings.TrimPrefix(path.Clean("/"+to), "/")), owner: owner}
 	info, err := tree.Lstat(u.dir)
-	if errors.Is(err, fs.ErrNotExist) && !strings.HasSuffix(to, "/") || err == nil && !info.IsDir() {
+	if (errors.Is(err, fs.ErrNotExist) || err == nil && !info.IsDir()) && !MeansDirectory(to) {
 		u.dir, u.name = path.Split(u.dir)
 		u.dir = path.Clean(u.dir)
 		info, err = tree.Lstat(u.dir)
 	}
+	if errors.Is(err, unix.ENOTDIR) || err == nil && !info.IsDir() {
+		return noDirectory(to)
+	}
 	if err != nil {
 		return err
 	}
-	if !info.IsDir() {
-		return &fs.PathError{Op: "open", Path: to, Err: unix.ENOTDIR}
-	}
 	return u.run(r)
+}
+
+// MeansDirectory reports whether a path can only name a directory, like DIR/ and DIR/.
+func MeansDirectory(name string) bool { return strings.HasSuffix(name, "/") || path.Base(name) == "." }
+
+func noDirectory(to string) error {
+	return model.Errorf(model.CodeInvalid, "nothing can be copied to %s", to).Because("a name before a slash in it is not a directory").
+		Try("name a directory, or a file without a slash at its end")
 }
 
 // unpacker writes an archive to a directory of a tree.

@@ -377,3 +377,20 @@ func TestIncompleteFileOfAnotherCopyIsNotRenamed(t *testing.T) {
 	}
 	expect(t, to, map[string]string{"f": "old"})
 }
+
+func TestSlashAtTheEndMeansADirectory(t *testing.T) {
+	to := tree(t, map[string]string{"f": "old"})
+	root, err := os.OpenRoot(to)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer root.Close()
+	for _, name := range []string{"/f/", "f/.", "f/x"} {
+		for _, err := range []error{Unpack(archiveOf(t, "b", "new"), to, name, Belonging(-1, -1)), UnpackTree(archiveOf(t, "b", "new"), Dir{root}, name, Belonging(-1, -1))} {
+			if err == nil || !strings.Contains(err.Error(), "not a directory") {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+	}
+	expect(t, to, map[string]string{"f": "old"})
+}
