@@ -69,8 +69,9 @@ func (a *app) volumesCopyCmd() *cobra.Command {
 		Long: `Copy a file or directory between this machine and a volume, also if no app uses the
 volume. One of the two has the form NAME:PATH. It goes into the destination if that
 is a directory, otherwise it becomes the destination. The other one may be -, for an
-archive of tar on standard input or output. DIR/. means what is in DIR; a destination
-that exists keeps its own owner and permissions.
+archive of tar on standard input (also with gzip) or output. DIR/. means what is in DIR;
+a directory that exists as the destination keeps its own owner and permissions. A file
+is replaced only when the new one is complete, so there must be space for both.
 
 Owners (by number), permissions and modification times are kept; outside of a volume
 only root can keep owners. Not copied are extended attributes, setuid bits of files,

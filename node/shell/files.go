@@ -2,7 +2,9 @@ package shell
 
 import (
 	"archive/tar"
+	"bufio"
 	"cmp"
+	"compress/gzip"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -408,12 +410,39 @@ func (r unending) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// run unpacks an archive, which may be compressed by gzip.
 func (u *unpacker) run(r io.Reader) error {
+	in := bufio.NewReader(unending{r})
+	magic, err := in.Peek(3)
+	if err != nil {
+		return err
+	}
+	if string(magic) != "\x1f\x8b\x08" {
+		return u.all(in)
+	}
+	plain, err := gzip.NewReader(in)
+	if err != nil {
+		return err
+	}
+	if err := u.all(plain); err != nil {
+		return err
+	}
+	plain.Multistream(false) // zeros may follow
+	if _, err := io.Copy(io.Discard, plain); err != nil {
+		return model.Errorf(model.CodeInvalid, "the files that were copied may be damaged").Because("%v", err).Try("repeat the command with an intact archive")
+	}
+	return nil
+}
+
+func (u *unpacker) all(r io.Reader) error {
 	archive := tar.NewReader(unending{r})
 	for {
 		h, err := archive.Next()
 		if err == io.EOF {
 			return cmp.Or(u.leave(""), u.tree.Sync())
+		}
+		if errors.Is(err, tar.ErrHeader) {
+			return model.Errorf(model.CodeInvalid, "the input is damaged, or not an archive of tar").Because("%v", err).Try("if it is compressed, but not by gzip, decompress it first")
 		}
 		if err != nil {
 			return err

@@ -394,3 +394,23 @@ func TestSlashAtTheEndMeansADirectory(t *testing.T) {
 	}
 	expect(t, to, map[string]string{"f": "old"})
 }
+
+func TestCompressedArchive(t *testing.T) {
+	files := map[string]string{"a": "one"}
+	archive := tarOf(t, tree(t, files), "-z", "a")
+	unpack := func(in []byte, to string) error { return Unpack(bytes.NewReader(in), to, "/", Belonging(-1, -1)) }
+	for _, padding := range []int{0, 1, 512} {
+		to := t.TempDir()
+		if err := unpack(append(archive, make([]byte, padding)...), to); err != nil {
+			t.Error(padding, err)
+		}
+		expect(t, to, files)
+	}
+	damaged := bytes.Clone(archive)
+	damaged[len(damaged)-5]++ // the checksum
+	for want, in := range map[string][]byte{"truncated": archive[:40], "checksum": damaged, "not an archive of tar": bytes.Repeat([]byte("text"), 200)} {
+		if err := unpack(in, t.TempDir()); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v", want, err)
+		}
+	}
+}
