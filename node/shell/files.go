@@ -189,7 +189,14 @@ func (d Dir) SetInfo(name string, info fs.FileInfo, uid, gid int) error {
 	if info.Mode()&fs.ModeSymlink != 0 {
 		return nil
 	}
-	return errors.Join(os.Chmod(self(f), info.Mode()), os.Chtimes(self(f), time.Time{}, info.ModTime()))
+	modified, err := unix.TimeToTimespec(info.ModTime()) // os.Chtimes overflows after the year 2262
+	if err == nil {
+		err = unix.UtimesNano(self(f), []unix.Timespec{{Nsec: unix.UTIME_OMIT}, modified})
+	}
+	if err != nil {
+		return &fs.PathError{Op: "chtimes", Path: name, Err: err}
+	}
+	return os.Chmod(self(f), info.Mode())
 }
 
 // PackTree is Pack for a file or directory of a tree. The paths of a directory begin with top, which may be a dot.

@@ -373,7 +373,8 @@ func (t *volumeTree) Link(old, name string) error {
 
 // SetInfo implements shell.Tree.
 func (t *volumeTree) SetInfo(name string, info fs.FileInfo, uid, gid int) error {
-	set := proto.SetAttr{Mask: proto.Bits(proto.AttrMtimeSet, proto.AttrOwner, proto.AttrGroup), Mtime: info.ModTime().UnixNano(), UID: uint32(uid), GID: uint32(gid)}
+	modified := proto.Nanoseconds(info.ModTime().Unix(), uint32(info.ModTime().Nanosecond()))
+	set := proto.SetAttr{Mask: proto.Bits(proto.AttrMtimeSet, proto.AttrOwner, proto.AttrGroup), Mtime: modified, UID: uint32(uid), GID: uint32(gid)}
 	if info.Mode()&fs.ModeSymlink == 0 {
 		set.Mask.Set(proto.AttrMode)
 		set.Mode = uint32(info.Sys().(*tar.Header).Mode)

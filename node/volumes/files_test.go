@@ -291,3 +291,17 @@ func TestInterruptedCopyLeavesNoFile(t *testing.T) {
 		t.Errorf("%s, %v", sizes(t, v, "shared"), err)
 	}
 }
+
+func TestCopyOfATimeFarAhead(t *testing.T) {
+	v := volumesForFiles(t)
+	for _, name := range []string{"shared", "local"} {
+		withTree(t, v, name, func(tree shell.Tree) {
+			if err := shell.UnpackTree(archiveOf(t, &tar.Header{Name: "f", ModTime: time.Date(2300, 1, 1, 0, 0, 0, 0, time.UTC)}), tree, "/", shell.Kept); err != nil {
+				t.Fatal(err)
+			}
+			if info, err := tree.Lstat("f"); err != nil || info.ModTime().Year() < 2038 { // the last year of some file systems
+				t.Errorf("%s: %v, %v", name, info, err)
+			}
+		})
+	}
+}
