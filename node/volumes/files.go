@@ -20,6 +20,7 @@ import (
 
 	"appliance/nfs/client"
 	"appliance/nfs/proto"
+	"appliance/nfs/rpc"
 	"appliance/nfs/server"
 	"appliance/node/shell"
 	"appliance/raft/model"
@@ -35,6 +36,8 @@ const (
 	maxFileRequests = 8
 	// fileTime limits one operation on a file.
 	fileTime = time.Minute
+	// handoverTime limits the wait for the next master of a volume, which only serves to explain an error.
+	handoverTime = 3 * time.Second
 )
 
 // Files answers a request that shell.Run has sent, for an action on the files of a volume: ActionList, ActionPack or
@@ -76,24 +79,46 @@ func (v *Service) files(w http.ResponseWriter, r *http.Request, vol *model.Volum
 		if c.Do != do || len(c.Args) != 1 {
 			return 0, model.Errorf(model.CodeInvalid, "the request differs from what was permitted")
 		}
-		tree, end, err := v.tree(ctx, vol)
-		if err != nil {
-			return 0, err
-		}
-		defer end()
-		name := path.Clean(strings.TrimPrefix(path.Clean("/"+c.Args[0]), "/"))
-		switch do {
-		case shell.ActionList:
-			err = shell.ListTree(e.Stdout, tree, name)
-		case shell.ActionPack:
-			err = shell.PackTree(e.Stdout, tree, name, shell.Top(c.Args[0]))
-		case shell.ActionUnpack:
-			err = shell.UnpackTree(e.Stdin, tree, c.Args[0], shell.Kept)
-		default:
-			err = model.Errorf(model.CodeInvalid, "this node cannot %s", do)
-		}
-		return 0, fileError(err, vol.Name)
+		return 0, v.act(ctx, vol, do, c.Args[0], e)
 	})
+}
+
+// act carries out an action on a path of a volume that this node has.
+func (v *Service) act(ctx context.Context, vol *model.Volume, do shell.Action, at string, e runtime.ExecSpec) error {
+	tree, end, err := v.tree(ctx, vol)
+	if err != nil {
+		return err
+	}
+	defer end()
+	name := path.Clean(strings.TrimPrefix(path.Clean("/"+at), "/"))
+	switch do {
+	case shell.ActionList:
+		err = shell.ListTree(e.Stdout, tree, name)
+	case shell.ActionPack:
+		err = shell.PackTree(e.Stdout, tree, name, shell.Top(at))
+	case shell.ActionUnpack:
+		err = shell.UnpackTree(e.Stdin, tree, at, shell.Kept)
+	default:
+		err = model.Errorf(model.CodeInvalid, "this node cannot %s", do)
+	}
+	if err == nil {
+		return nil
+	}
+	return cmp.Or(v.departed(ctx, vol), fileError(err, vol.Name))
+}
+
+// departed returns an error if a volume is not on this node any more. A master stops serving one before the state names
+// the next, so it waits for that.
+func (v *Service) departed(ctx context.Context, vol *model.Volume) error {
+	ctx, cancel := context.WithTimeout(ctx, handoverTime)
+	defer cancel()
+	if v.awaitServed(ctx, vol.Identity()) != nil {
+		return nil
+	}
+	if identified(v.Store.Snapshot(), vol.Identity()) == nil {
+		return model.Errorf(model.CodeConflict, "the command was interrupted").Because("volume %s was deleted or restored meanwhile", vol.Name).Try("list the volumes: appliance volumes")
+	}
+	return model.Errorf(model.CodeUnavailable, "the command was interrupted").Because("volume %s has moved to another master", vol.Name).Try("repeat the command")
 }
 
 // fileError explains an error of a tree.
@@ -113,7 +138,7 @@ func fileError(err error, volume string) error {
 		return model.Errorf(model.CodeInvalid, "%s in volume %s is behind a symbolic link", at.Path, volume).Because("links are not followed there").Try("name the directory that the link leads to")
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return full
-	case errors.Is(err, client.ErrClosed), errors.Is(err, syscall.EINTR):
+	case errors.Is(err, client.ErrClosed), errors.Is(err, rpc.ErrFenced), errors.Is(err, syscall.EINTR):
 		return model.Errorf(model.CodeUnavailable, "volume %s does not answer any more", volume).Because("%v", err).Try("see which master serves it, and try again: appliance volumes")
 	}
 	return model.Errorf(model.CodeConflict, "%s in volume %s cannot be copied", at.Path, volume).Because("%v", at.Err)

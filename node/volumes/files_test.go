@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -22,6 +23,7 @@ import (
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
 	"appliance/raft/state"
+	"appliance/sched/runtime"
 )
 
 // filesOf returns what runs actions on the files of a volume.
@@ -270,7 +272,7 @@ func TestCopyIntoAFullVolume(t *testing.T) {
 	}
 }
 
-// then is the end of an input, at which something happens.
+// then is an empty input, or an output, at whose use something happens.
 type then func()
 
 func (do then) Read([]byte) (int, error) {
@@ -304,4 +306,33 @@ func TestCopyOfATimeFarAhead(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestCopyWhileTheVolumeMoves(t *testing.T) {
+	for _, do := range []shell.Action{shell.ActionUnpack, shell.ActionPack} {
+		v := volumesForFiles(t)
+		archive := archiveOf(t, &tar.Header{Name: "f", Size: 3 << 20}).Bytes()
+		if _, err := filesOf(t, v, "shared")(shell.ActionUnpack, "/", bytes.NewReader(archive)); err != nil {
+			t.Fatal(err)
+		}
+		vol, c := state.Volumes.Get(v.Store.Snapshot(), "shared"), v.Proposer.(*commandtest.Cluster)
+		c.Node("mm2", "192.0.2.2", model.RoleMaster)
+		move := then(sync.OnceFunc(func() {
+			if err := v.server.Yield("shared", true); err != nil {
+				t.Error(err)
+			}
+			c.Must(&command.MoveVolume{Name: "shared", Epoch: vol.Epoch, Primary: "id-mm1", InSync: []string{"id-mm1", "id-mm2"}},
+				&command.MoveVolume{Name: "shared", Epoch: vol.Epoch + 1, Primary: "id-mm2", InSync: []string{"id-mm2"}})
+		}))
+		in := io.MultiReader(bytes.NewReader(archive[:2<<20]), move, bytes.NewReader(archive[2<<20:]))
+		err := v.act(t.Context(), vol, do, "/f", runtime.ExecSpec{Stdin: in, Stdout: move})
+		if text := fmt.Sprint(err); !strings.Contains(text, "has moved to another master") || !strings.Contains(text, "repeat") {
+			t.Errorf("%s: %v", do, err)
+		}
+	}
+}
+
+func (do then) Write(p []byte) (int, error) {
+	do()
+	return len(p), nil
 }
