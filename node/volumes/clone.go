@@ -10,6 +10,7 @@ import (
 
 	"appliance/raft/command"
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 	"appliance/raft/state"
 )
 
@@ -31,10 +32,24 @@ func (v *Service) Clone(ctx context.Context, from, to string, replace bool) erro
 }
 
 // Snapshot is Clone to a volume with all settings of the original, and the time in its name, which it returns.
+// If another snapshot has that name, it waits for the next second.
 func (v *Service) Snapshot(ctx context.Context, of string) (string, error) {
-	name := snapshotName(of, time.Now())
-	return name, v.clone(ctx, of, name, false, func(source model.Volume) *model.Volume { return &source })
+	for range snapshotAttempts {
+		now := time.Now()
+		name := snapshotName(of, now)
+		err := v.clone(ctx, of, name, false, func(source model.Volume) *model.Volume { return &source })
+		if model.CodeOf(err) != model.CodeConflict || state.Volumes.Get(v.Store.Snapshot(), name) == nil {
+			return name, err
+		}
+		if err := sleep.For(ctx, time.Until(now.Truncate(time.Second).Add(time.Second))); err != nil {
+			return "", err
+		}
+	}
+	return "", model.Errorf(model.CodeConflict, "no snapshot of %s was made", of).Because("others are made at the same time, and each second has one name").Try("try again")
 }
+
+// snapshotAttempts limits how many names Snapshot tries.
+const snapshotAttempts = 5
 
 // Import is Snapshot for what Backup has written at some time. The original need not exist any more. It fails with
 // CodeConflict if a volume has the resulting name.

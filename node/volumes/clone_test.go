@@ -40,6 +40,9 @@ func TestSnapshotAndRestore(t *testing.T) {
 	if got := get(snapshot); err != nil || !model.ValidVolumeName(snapshot) || got.Env != "test" || got.MaxBytes != 1<<30 {
 		t.Fatalf("the snapshot is %+v, %v", got, err)
 	}
+	if next, err := v.Snapshot(t.Context(), name); err != nil || next == snapshot {
+		t.Errorf("a second snapshot at once: %s, %v", next, err)
+	}
 	if now := time.Now(); snapshotName(name, now) == snapshotName(name[:62]+"2", now) {
 		t.Error("the snapshots of two instances have one name")
 	}
