@@ -67,7 +67,7 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 		case v != nil && v.Primary == to:
 			return VolumeMoved{Volume: name, Node: nodeName(snap, to)}, nil
 		case v == nil || v.Next != to:
-			return nil, model.Errorf(model.CodeConflict, "volume %s did not move", name).Because("the copy on %s was lost meanwhile", nodeName(snap, to)).Try("see where complete copies are: appliance volumes")
+			return nil, model.Errorf(model.CodeConflict, "volume %s did not move", name).Because("%s does not answer, or its copy is not complete any more", nodeName(snap, to)).Try("see where complete copies are: appliance volumes")
 		}
 		if snap.Wait(ctx, state.Volumes.Name) != nil {
 			return nil, model.Errorf(model.CodeUnavailable, "volume %s has not moved yet", name).Because("%s, which serves it, has not done so in %s", nodeName(snap, v.Primary), moveTime).
@@ -102,6 +102,11 @@ func (s *Server) forceMove(ctx context.Context, v *model.Volume, to, name string
 
 // moveTarget returns the id of the node that shall serve the volume.
 func (s *Server) moveTarget(snap *state.Snapshot, v *model.Volume, name string) (string, error) {
+	for n := range state.Masters(snap) {
+		if n.Name == name && n.ID != v.Primary && slices.Contains(v.Members, n.ID) && !s.Cluster.Alive(n.ID) {
+			return "", model.Errorf(model.CodeUnavailable, "volume %s cannot move to %s", v.Name, name).Because("%s does not answer", name).Try("start it, or name another master: appliance status")
+		}
+	}
 	for _, id := range v.InSync {
 		if id != v.Primary && (name == "" && s.Cluster.Alive(id) || name != "" && nodeName(snap, id) == name) {
 			return id, nil

@@ -76,3 +76,25 @@ func TestMoveVolumeSaysWhereNoCopyIs(t *testing.T) {
 		}
 	}
 }
+
+// without is a cluster in which a node is down.
+type without struct {
+	cluster
+	down string
+}
+
+func (w without) Alive(node string) bool { return node != w.down }
+
+func TestMoveVolumeToAMasterThatIsDown(t *testing.T) {
+	h := newFixture(t)
+	h.Node("mm2", "192.0.2.2", model.RoleMaster)
+	h.server.Cluster = without{cluster{h}, "id-mm2"}
+	both := []string{"id-mm1", "id-mm2"}
+	for name, complete := range map[string][]string{"idle": both, "written": both[:1]} {
+		h.Must(&command.PutVolume{Volume: model.Volume{Name: name, Primary: "id-mm1", InSync: complete, Members: both}})
+		var answer map[string]any
+		if h.call(t, http.MethodPost, "/volumes/move", `{"name": "`+name+`", "to": "mm2"}`, &answer); !strings.Contains(fmt.Sprint(answer), "mm2 does not answer") {
+			t.Errorf("%s: %v", name, answer)
+		}
+	}
+}
