@@ -20,6 +20,9 @@ func parseSize(s string) (uint64, error) {
 	if err != nil || n < 0 {
 		return 0, model.Errorf(model.CodeInvalid, "%q is not a size", s).Try("write it like 500M or 10G; 0 means no limit")
 	}
+	if n < 1<<20 && strings.ContainsAny(s, "123456789") { // also a part of a byte, which has become 0
+		return 0, model.Errorf(model.CodeInvalid, "the size %s is less than 1 MiB", s).Because("a number without a unit means bytes here").Try("write it like 10M or 20G; 0 means no limit")
+	}
 	return uint64(n), nil
 }
 
@@ -67,7 +70,11 @@ A volume may have one file for each 8 KiB of its limit, and at least 1024.`,
 			if err != nil {
 				return err
 			}
-			return a.changeVolume(cmd, "/volumes/resize", api.ResizeVolume{Name: args[0], MaxBytes: size}, args[0]+" has the new limit")
+			limit := "no limit"
+			if size > 0 {
+				limit = "a limit of " + units.BytesSize(float64(size))
+			}
+			return a.changeVolume(cmd, "/volumes/resize", api.ResizeVolume{Name: args[0], MaxBytes: size}, args[0]+" has "+limit+" now")
 		},
 	}
 }
