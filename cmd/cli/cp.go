@@ -1,12 +1,14 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
 	"os"
 	"path/filepath"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -36,7 +38,10 @@ permission as "appliance exec".`,
 			}
 			from, source, out := inInstance(args[0])
 			to, target, in := inInstance(args[1])
-			if in == out {
+			if in && out {
+				return model.Errorf(model.CodeInvalid, "files cannot be copied from one instance to another").Try("copy them to this machine first, and from there to the other instance")
+			}
+			if !in && !out {
 				return model.Errorf(model.CodeInvalid, "either the source or the destination must be in an instance").
 					Try("name it as in: appliance cp notejam:/data/notejam.db . --env test")
 			}
@@ -58,10 +63,10 @@ permission as "appliance exec".`,
 	return cmd
 }
 
-// inInstance splits NAME:PATH. A local file whose name has a colon is written ./NAME, as for scp.
+// inInstance splits NAME:PATH; without a path it is the root. A local file whose name has a colon is written ./NAME, as for scp.
 func inInstance(arg string) (name, path string, ok bool) {
 	name, path, ok = strings.Cut(arg, ":")
-	return name, path, ok && name != "" && path != "" && !strings.HasPrefix(name, ".") && !strings.HasPrefix(arg, "/") || ok && isAppPath(name) && path != ""
+	return name, cmp.Or(path, "/"), ok && (name != "" && !strings.HasPrefix(name, ".") && !strings.HasPrefix(name, "/") || path != "" && isAppPath(name))
 }
 
 // isAppPath reports whether name is the full id of an app, /test/notejam, and not a local file.
@@ -76,9 +81,20 @@ type action func(ctx context.Context, do shell.Action, path string, s shell.Stre
 // actionsIn returns the actions in an instance.
 func (c *Client) actionsIn(task string) action {
 	return func(ctx context.Context, do shell.Action, path string, s shell.Streams) error {
+		if err := checkPath(path); err != nil {
+			return err
+		}
 		_, err := c.exec(ctx, task, shell.Command{Do: do, Args: []string{path}}, s)
 		return err
 	}
+}
+
+// checkPath refuses a path that would be changed on its way to the node, which is JSON.
+func checkPath(path string) error {
+	if !utf8.ValidString(path) {
+		return model.Errorf(model.CodeInvalid, "%q cannot be named", path).Because("it is not UTF-8").Try("name the directory above it: the files in that may have any name")
+	}
+	return nil
 }
 
 func copyOut(ctx context.Context, do action, source, target string, owner shell.Owner) error {

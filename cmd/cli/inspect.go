@@ -313,6 +313,7 @@ func (a *app) volumesCmd() *cobra.Command {
 			p.Row(v.Name, v.PrimaryName, copies, used, limit, state)
 		}
 	})
+	cmd.Aliases = []string{"volume"}
 	cmd.AddCommand(a.volumesListCmd(), a.volumesCopyCmd(), a.volumesCreateCmd(), a.volumesResizeCmd(), a.volumesSnapshotCmd(), a.volumesRestoreCmd(), a.volumesCloneCmd(), a.volumesMoveCmd(), a.volumesRemoveCmd())
 	return cmd
 }

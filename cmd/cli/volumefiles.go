@@ -21,11 +21,15 @@ import (
 
 func (a *app) volumesListCmd() *cobra.Command {
 	return &cobra.Command{
-		Use: "ls NAME [PATH]", Short: "List the files of a volume", Args: cobra.RangeArgs(1, 2),
+		Use: "ls [NAME [PATH]]", Aliases: []string{"list"}, Short: "List the files of a volume", Args: cobra.MaximumNArgs(2),
 		Long: `List the files in a directory of a volume, also if no app uses the volume. PATH begins
-at the volume's own directory, whatever it is called in containers.`,
+at the volume's own directory, whatever it is called in containers. Without NAME, list
+the volumes, as "appliance volumes" does.`,
 		Example: "  appliance volumes ls notejam-test\n  appliance volumes ls uploads 2026/12",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return cmd.Parent().RunE(cmd, nil)
+			}
 			client, err := a.client()
 			if err != nil {
 				return err
@@ -85,7 +89,10 @@ pipes and devices; files with several names are copied once for each.`,
 			from, source, out := inInstance(args[0])
 			to, target, in := inInstance(args[1])
 			switch {
-			case in == out:
+			case in && out:
+				return model.Errorf(model.CodeInvalid, "files cannot be copied directly from one volume to another").
+					Try("use a pipe: appliance volumes cp %s - | appliance volumes cp - %s", args[0], args[1])
+			case !in && !out:
 				return model.Errorf(model.CodeInvalid, "either the source or the destination must be in a volume").
 					Try("name it as in: appliance volumes cp uploads:/2026 backup")
 			case in && args[0] == "-":
@@ -107,6 +114,9 @@ pipes and devices; files with several names are copied once for each.`,
 // actionsOn returns the actions on the files of a volume.
 func (c *Client) actionsOn(volume string) action {
 	return func(ctx context.Context, do shell.Action, path string, s shell.Streams) error {
+		if err := checkPath(path); err != nil {
+			return err
+		}
 		at := strings.Join([]string{"/volumes", url.PathEscape(volume), "files", string(do)}, "/")
 		_, err := c.execAt(ctx, at, shell.Command{Do: do, Args: []string{path}}, s)
 		return err
