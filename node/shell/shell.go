@@ -213,7 +213,7 @@ func (f *frames) probe(ctx context.Context, gone func()) {
 func (f *frames) refuse(err error) {
 	var e *model.Error
 	if !errors.As(err, &e) {
-		e = model.Errorf(model.CodeInternal, "the command did not run").Because("%v", err)
+		e = model.Errorf(model.CodeInternal, "the command has failed").Because("%v", err)
 	}
 	data, _ := json.Marshal(e)
 	_ = f.write(failure, data[:min(len(data), maxFrame)]) // the caller may be gone
@@ -306,7 +306,7 @@ func receiveOutput(body io.Reader, s Streams) (code int, err error) {
 		case k == failure:
 			e := &model.Error{}
 			if json.Unmarshal(data, e) != nil {
-				e = model.Errorf(model.CodeInternal, "the command did not run").Because("%s", data)
+				e = model.Errorf(model.CodeInternal, "the command has failed").Because("%s", data)
 			}
 			return 0, e
 		default:
