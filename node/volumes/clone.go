@@ -56,7 +56,7 @@ const snapshotAttempts = 5
 func (v *Service) Import(ctx context.Context, of *model.Volume, at time.Time, in io.Reader) (string, error) {
 	name := snapshotName(of.Name, at)
 	if state.Volumes.Get(v.Store.Snapshot(), name) != nil {
-		return name, taken(name)
+		return name, taken(name).Try("use that one, or delete it first: appliance volumes rm %s", name)
 	}
 	made, err := v.Restore(ctx, name, in)
 	return name, v.finish(ctx, made, err, of, false)
@@ -168,6 +168,6 @@ func missing(name string) error {
 	return model.Errorf(model.CodeNotFound, "no volume is called %s", name).Try("list them with: appliance volumes")
 }
 
-func taken(name string) error {
+func taken(name string) *model.Error {
 	return model.Errorf(model.CodeConflict, "a volume is called %s already", name).Try("choose another name, or delete it first: appliance volumes rm %s", name)
 }
