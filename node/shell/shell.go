@@ -268,7 +268,10 @@ func Run(ctx context.Context, c Command, s Streams, send func(ctx context.Contex
 		return 0, err
 	}
 	defer resp.Body.Close()
-	return receiveOutput(resp.Body, s)
+	if code, err = receiveOutput(resp.Body, s); err != nil && errors.Is(ctx.Err(), context.Canceled) {
+		return 0, ctx.Err() // the caller has ended the connection
+	}
+	return code, err
 }
 
 // writeSizes writes the sizes of the terminal until the caller ends them or the request has ended.

@@ -3,6 +3,7 @@ package shell
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log"
@@ -149,7 +150,9 @@ func TestCommandEndsWithItsCaller(t *testing.T) {
 				case <-time.After(20 * time.Second):
 					t.Fatal("it goes on")
 				}
-				<-done
+				if err := <-done; !errors.Is(err, context.Canceled) {
+					t.Errorf("%v, want the context's error", err)
+				}
 			})
 		}
 	}
