@@ -96,8 +96,8 @@ type Copy struct {
 func New(dir string, reserve uint64, options func(file []byte) (store.Options, error), log *slog.Logger) *Copy {
 	y := &Copy{dir: dir, o: options, log: log, heard: time.Now()}
 	y.free = func() uint64 {
-		if y.v != nil { // a new copy leaves the same margin as the old one
-			return y.v.DiskFree()
+		if y.v != nil {
+			return y.v.FreeForNewCopy()
 		}
 		return store.Free(dir, reserve)
 	}

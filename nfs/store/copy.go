@@ -223,9 +223,9 @@ func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err er
 			grows += uint64(len(frame))
 		}
 	}
-	if grows > 0 { // half of reserve and margin may be used, so that a disk like the primary's is not full before that one
+	if grows > 0 {
 		v.mu.Lock()
-		err := v.space.requireAbove(v.floor()/2, grows)
+		err := v.space.requireAbove(v.copyFloor(), grows)
 		v.mu.Unlock()
 		if err != nil {
 			return 0, nil, err

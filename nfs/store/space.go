@@ -33,16 +33,35 @@ const exhausted = 1 << 20
 // doctor warns.
 const maxMargin = 4 << 30
 
-// floor returns how many bytes the volume leaves free on its disk: the reserve, and a margin that grows with its share of
-// the disk, up to a twentieth of that. So an app that writes without end is refused while smaller volumes still have
-// space. Called with mu held.
-func (v *Volume) floor() uint64 {
+// margin returns how many bytes the volume leaves free above the reserve. They grow with its share of the disk, up to a
+// twentieth of that. So an app that writes without end is refused while smaller volumes still have space. Called with mu
+// held, like floor and copyFloor.
+func (v *Volume) margin() uint64 {
 	s := &v.space
 	if s.total == 0 {
 		s.refresh(s.now())
 	}
 	used := float64(v.t.bytes) + float64(v.t.files())*bytesPerFile // sparse files can make it more than the disk has
-	return s.reserve + uint64(min(1, used/float64(s.total))*float64(min(s.total/20, maxMargin)))
+	return uint64(min(1, used/float64(s.total)) * float64(min(s.total/20, maxMargin)))
+}
+
+// floor returns how many bytes a primary leaves free.
+func (v *Volume) floor() uint64 { return v.space.reserve + v.margin() }
+
+// copyFloor is floor for a copy. It is lower, so that a disk like the primary's is not full before that one: by half of the
+// reserve for a small volume, and by half of the margin for a large one, which must not stop the others.
+func (v *Volume) copyFloor() uint64 {
+	reserve, margin := v.space.reserve, v.margin()
+	return min(reserve/2+2*margin, reserve+margin/2)
+}
+
+// FreeForNewCopy returns how many bytes a copy may use that replaces this one. Some are left if this one has ended at
+// copyFloor, because the volume may have shrunk since.
+func (v *Volume) FreeForNewCopy() uint64 {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	free, _ := v.space.usable(v.space.reserve + v.margin()/4)
+	return free
 }
 
 // require is requireAbove for a change of a client. An exhausted disk stops the volume if a copy can take its place: then

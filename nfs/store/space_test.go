@@ -144,7 +144,8 @@ func TestLargeVolumeLeavesSpaceForOthers(t *testing.T) {
 	} {
 		disk := needs.Disk(t, fmt.Sprint(size))
 		primary := open(t, needs.Disk(t, "1g"), Options{})
-		large, small := open(t, filepath.Join(disk, "large"), Options{}), open(t, filepath.Join(disk, "small"), Options{})
+		o := Options{Reserve: size / 20} // as on masters with up to 20 GiB
+		large, small := open(t, filepath.Join(disk, "large"), o), open(t, filepath.Join(disk, "small"), o)
 		ino, other := create(t, primary, "f"), create(t, small, "f")
 		err := ship(primary, large)
 		for off, refused := uint64(0), 0; refused < 2 && err == nil; {
@@ -155,11 +156,14 @@ func TestLargeVolumeLeavesSpaceForOthers(t *testing.T) {
 				refused, err = refused+1, large.Checkpoint() // which frees the space of its log
 			}
 		}
-		if u := large.Usage(); err != nil || u.Bytes < size*9/10 || u.Free > 4*piece || large.DiskFree() != u.Free {
+		if u := large.Usage(); err != nil || u.Bytes < size*17/20 || u.Free > 4*piece || large.DiskFree() != u.Free {
 			t.Errorf("%s: the large volume ends with %+v, %v", name, u, err)
 		}
-		if free := small.Usage().Free; free < size/50 {
+		if free := small.Usage().Free; free < size/60 {
 			t.Errorf("%s: the small volume has %d bytes left", name, free)
+		}
+		if free := large.FreeForNewCopy(); free < size/200 || free > small.DiskFree()-size/200 {
+			t.Errorf("%s: a new copy may use %d of %d bytes", name, free, small.DiskFree())
 		}
 		for off := uint64(0); off < size/200 && err == nil; off += piece {
 			if err = write(small, other, off); err != nil {
