@@ -35,9 +35,6 @@ func specOf(snap *state.Snapshot, a *model.App) *model.AppSpec {
 	return &model.AppSpec{}
 }
 
-// needsAfter reports whether the app may stand still until a command after the copy.
-func (h *hooked) needsAfter() bool { return h.in != nil && len(h.hooks.After) > 0 }
-
 // volumes copies all volumes: first those of apps with hooks, each time between their commands, then the others.
 func (w *writer) volumes(ctx context.Context, snap *state.Snapshot) error {
 	var left []hooked
@@ -106,7 +103,7 @@ func together(all []hooked) (group []hooked, volumes []string, others []hooked) 
 func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked, volumes []string) error {
 	var tasks []string
 	for _, h := range apps {
-		if h.needsAfter() {
+		if h.in != nil {
 			tasks = append(tasks, h.in.ID)
 		}
 	}
@@ -130,7 +127,7 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 		case h.in == nil && h.once:
 		case h.in == nil:
 			w.lack("before:"+h.app, errors.New("it has no running instance"))
-		case h.needsAfter() && refused != nil:
+		case refused != nil:
 			w.lack("before:"+h.app, refused)
 		default:
 			prepared = append(prepared, h)
@@ -145,8 +142,8 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 		}
 	}
 	for _, h := range prepared {
-		if h.needsAfter() && held.kept() != nil {
-			w.lack("before:"+h.app, held.kept())
+		if err := held.kept(); err != nil {
+			w.lack("before:"+h.app, err)
 		}
 	}
 	return nil

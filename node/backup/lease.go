@@ -15,8 +15,8 @@ import (
 )
 
 // A backup holds hookLease from its commands before a copy to those after it. The holder is a random word, and the ids of
-// the tasks that need a command after the copy. So the cluster knows them if the master is lost, and no other backup lets an
-// app go on that this one has frozen.
+// the tasks in which they run. So the cluster knows them if the master is lost, and no other backup lets an app go on that
+// this one has frozen, or replaces its dump.
 const (
 	hookLease    = "backup-hooks"
 	hookLeaseTTL = 15 * time.Second
@@ -69,12 +69,12 @@ func (h *hold) take(ctx context.Context) error {
 	return err
 }
 
-// kept returns an error if another master may have run the commands after the copy already.
+// kept returns an error if another master may have run commands in the tasks meanwhile.
 func (h *hold) kept() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if time.Now().After(h.until) {
-		return errors.New("this master has lost contact with the cluster, which may have let the app go on during the copy")
+		return errors.New("this master has lost contact with the cluster, so others may have run the app's commands during the copy")
 	}
 	return nil
 }

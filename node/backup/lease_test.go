@@ -143,6 +143,18 @@ func TestBackupsFreezeInTurn(t *testing.T) {
 	})
 }
 
+// Each would copy the other's unfinished dump.
+func TestBackupsDumpInTurn(t *testing.T) {
+	withFrozenApp(t, func(c *frozen) {
+		c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Backup: &model.BackupHooks{Before: []string{"dump"}}})
+		a, b := c.master("a").backUp(), c.master("b").backUp()
+		c.after(30*time.Second, "dump by a")
+		a()
+		b()
+		c.after(0, "dump by b")
+	})
+}
+
 // A leader of an older release does not know the lease.
 func TestNextBackupEndsWhatALostOneHasBegun(t *testing.T) {
 	withFrozenApp(t, func(c *frozen) {

@@ -113,16 +113,17 @@ func Post(ctx context.Context, client *http.Client, node *model.Node, path strin
 	return resp, nil
 }
 
-// Command runs a command without input in a task on any node, and returns its exit code. Only masters can.
+// Command runs a hook of a backup in a task on any node, without input, and returns its exit code. An earlier one that still
+// runs there is killed. Only masters can.
 func (s *Server) Command(ctx context.Context, t *model.Task, args []string, stderr io.Writer) (int, error) {
 	if t.Node == s.Node {
-		return s.Run(ctx, t, runtime.ExecSpec{Args: args, Stdout: io.Discard, Stderr: stderr})
+		return s.run(ctx, t, runtime.ExecSpec{Args: args, Env: []string{hookEnv}, Stdout: io.Discard, Stderr: stderr})
 	}
 	node := state.Nodes.Get(s.Store.Snapshot(), t.Node)
 	if node == nil {
 		return 0, model.Errorf(model.CodeConflict, "the node of %s has left", t.ID)
 	}
-	return Run(ctx, Command{Args: args}, Streams{Out: io.Discard, Err: stderr}, func(ctx context.Context, body io.Reader) (*http.Response, error) {
+	return Run(ctx, Command{Args: args, Env: []string{hookEnv}}, Streams{Out: io.Discard, Err: stderr}, func(ctx context.Context, body io.Reader) (*http.Response, error) {
 		return s.post(ctx, node, t, body)
 	})
 }
@@ -143,7 +144,7 @@ func (s *Server) here(w http.ResponseWriter, r *http.Request, t *model.Task) err
 	return Answer(w, r, func(ctx context.Context, c Command, spec runtime.ExecSpec) (code int, err error) {
 		switch {
 		case c.Do == "":
-			code, err = s.Run(ctx, t, spec)
+			code, err = s.run(ctx, t, spec)
 		case s.Runtime == nil:
 			err = model.Errorf(model.CodeConflict, "%s has no container on this node", t.ID)
 		default:

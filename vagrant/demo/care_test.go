@@ -177,7 +177,8 @@ func (c care) handsOver(volume string, end func(master string)) {
 	}
 }
 
-// losesBackup checks that an app goes on which a backup has frozen, if the master that makes it crashes.
+// losesBackup checks that an app goes on which a backup has frozen, if the master that makes it crashes. The app is
+// on that machine, so the command before the copy survives, and must be killed first.
 func (c care) losesBackup(backup ...string) {
 	c.t.Helper()
 	const app = `name: cold
@@ -185,7 +186,10 @@ build: {files: {root: /}, env: {PATH: /usr/bin:/bin}, cmd: [sleep, "3600"]}
 app:
   instances: 1
   volumes: [{name: cold, path: /data}]
-  backup: {before: [sh, -c, ": >/data/frozen; sleep 3600"], after: [mv, /data/frozen, /data/thawed]}
+  constraints: [{attribute: hostname, operator: IS, value: mm1}]
+  backup:
+    before: [sh, -c, "echo $$ >/data/frozen; sleep 3600"]
+    after: [sh, -c, "read pid </data/frozen; test -e /proc/$pid/cwd || mv /data/frozen /data/thawed"]
 `
 	dir := c.t.TempDir()
 	c.check(errors.Join(os.MkdirAll(filepath.Join(dir, "root/etc"), 0o755), os.WriteFile(filepath.Join(dir, "appliance.yaml"), []byte(app), 0o644)))
