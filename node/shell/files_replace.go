@@ -83,6 +83,11 @@ func (u *unpacker) file(name string, h *tar.Header, content io.Reader) error {
 	case old.Mode()&fs.ModeSymlink == 0 && !old.Mode().IsRegular():
 		return model.Errorf(model.CodeConflict, "%s cannot be replaced by a file", name).Because("it is not a regular file").Try("remove it, or copy to another place")
 	}
+	if old != nil && old.Mode().IsRegular() && old.Size() == 0 && !linked(old) {
+		if f, err := u.tree.Overwrite(name); err == nil {
+			return about(name, u.fillEmpty(f, name, h, content))
+		}
+	}
 	var f io.WriteCloser
 	create := func(at string) (err error) {
 		f, err = u.tree.Create(at, fs.FileMode(h.Mode).Perm())
@@ -106,6 +111,19 @@ func (u *unpacker) file(name string, h *tar.Header, content io.Reader) error {
 	return err
 }
 
+// fillEmpty writes a file in place that was empty, and is so again after an error. Containers may have a config file or a
+// secret mounted over such a file of a volume, and a rename would remove that mount.
+func (u *unpacker) fillEmpty(f io.WriteCloser, name string, h *tar.Header, content io.Reader) error {
+	err := fill(f, content, false)
+	if err == nil {
+		return u.finish(name, h)
+	}
+	if f, err := u.tree.Overwrite(name); err == nil { // a volume may be gone
+		f.Close()
+	}
+	return err
+}
+
 // complete writes the new file f, which is called at, and gives it its name. After an error it is removed.
 func (u *unpacker) complete(f io.WriteCloser, at, name string, h *tar.Header, content io.Reader) error {
 	err := fill(f, content, at != name) // or a crash could leave the name with neither the old nor the new data
@@ -114,6 +132,9 @@ func (u *unpacker) complete(f io.WriteCloser, at, name string, h *tar.Header, co
 	}
 	if err == nil && at != name {
 		err = u.rename(at, name, h)
+	}
+	if at != name && errors.Is(err, fs.ErrNotExist) {
+		err = concurrent(name)
 	}
 	if err != nil {
 		_ = u.tree.Remove(at) // a volume may be gone
@@ -124,7 +145,7 @@ func (u *unpacker) complete(f io.WriteCloser, at, name string, h *tar.Header, co
 // rename gives a temporary file its name. If that cannot be replaced, its file gets the content.
 func (u *unpacker) rename(at, name string, h *tar.Header) error {
 	if info, err := u.tree.Lstat(at); err != nil || info.Size() != h.Size {
-		return cmp.Or[error](err, model.Errorf(model.CodeConflict, "%s was not copied", name).Because("another copy writes it at the same time").Try("repeat the command when that has ended"))
+		return cmp.Or(err, concurrent(name))
 	}
 	err := u.tree.Rename(at, name)
 	if !errors.Is(err, unix.EBUSY) && !errors.Is(err, fs.ErrPermission) { // mounted, or of another user in a sticky directory
@@ -139,6 +160,11 @@ func (u *unpacker) rename(at, name string, h *tar.Header) error {
 		return err
 	}
 	return u.overwrite(name, h, io.LimitReader(f, h.Size))
+}
+
+func concurrent(name string) error {
+	return model.Errorf(model.CodeConflict, "%s was not copied", name).Because("another copy writes it at the same time, or its directory was removed").
+		Try("repeat the command when that has ended")
 }
 
 // overwrite writes a file in place.
@@ -162,10 +188,16 @@ func fill(f io.WriteCloser, content io.Reader, sync bool) error {
 	return cmp.Or(err, f.Close())
 }
 
-// linked reports whether a file of a Dir has other names, too.
+// Linked is what a Tree other than Dir returns for a file that has several names.
+type Linked struct{ fs.FileInfo }
+
+// linked reports whether a file has other names, too.
 func linked(info fs.FileInfo) bool {
-	st, ok := info.Sys().(*syscall.Stat_t)
-	return ok && st.Nlink > 1
+	if st, ok := info.Sys().(*syscall.Stat_t); ok {
+		return st.Nlink > 1
+	}
+	_, ok := info.(Linked)
+	return ok
 }
 
 func full(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }

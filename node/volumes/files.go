@@ -176,7 +176,7 @@ type volumeTree struct {
 // try runs one operation on a file and names it in the error.
 func (t *volumeTree) try(op, name string, run func(by client.Caller) error) error {
 	ctx := t.ctx
-	if op == "close" || op == "remove" { // an interrupted copy still removes its incomplete file
+	if op == "close" || op == "remove" || op == "create" { // an interrupted copy still removes or empties its incomplete file
 		ctx = context.WithoutCancel(ctx)
 	}
 	ctx, cancel := context.WithTimeout(ctx, fileTime)
@@ -243,6 +243,9 @@ var typeflags = map[uint32]byte{proto.Reg: tar.TypeReg, proto.Dir: tar.TypeDir, 
 func infoOf(name string, a proto.Attr) fs.FileInfo {
 	h := tar.Header{Name: name, Size: int64(a.Size), Mode: int64(a.Mode & 0o7777), Uid: int(a.UID), Gid: int(a.GID), ModTime: time.Unix(0, a.Mtime),
 		Typeflag: cmp.Or(typeflags[a.Type], tar.TypeFifo)} // or a socket, which is left out, too
+	if a.Nlink > 1 {
+		return shell.Linked{FileInfo: h.FileInfo()}
+	}
 	return h.FileInfo()
 }
 

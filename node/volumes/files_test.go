@@ -244,12 +244,34 @@ func TestCopyKeepsOrReplacesWholeFiles(t *testing.T) {
 			{io.LimitReader(archiveOf(t, file("a", 900)), 1000), "truncated", "a:2 b:3"},
 			{io.LimitReader(archiveOf(t, file("c", 900)), 1000), "truncated", "a:2 b:3"},
 			{archiveOf(t, link("a", "b")), "", "a:3 b:3"},
+			{archiveOf(t, file("a", 0), link("b", "a"), file("a", 4)), "", "a:4 b:0"},
+			{io.LimitReader(archiveOf(t, file("b", 900)), 1000), "truncated", "a:4 b:0"},
 		} {
 			_, err := files(shell.ActionUnpack, "/", c.in)
 			if got := sizes(t, v, name); got != c.after || (err == nil) != (c.fails == "") || !strings.Contains(fmt.Sprint(err), c.fails) {
 				t.Errorf("%s, %d: %s, %v", name, i, got, err)
 			}
 		}
+	}
+}
+
+// A container may have a file mounted over it, which it would lose with the inode.
+func TestCopyKeepsAnEmptyFile(t *testing.T) {
+	v := volumesForFiles(t)
+	for _, name := range []string{"shared", "local"} {
+		files := filesOf(t, v, name)
+		withTree(t, v, name, func(tree shell.Tree) {
+			_, err := files(shell.ActionUnpack, "/", archiveOf(t, &tar.Header{Name: "conf", Mode: 0o644}))
+			old, failed := tree.Open("conf")
+			if err != nil || failed != nil {
+				t.Fatal(err, failed)
+			}
+			defer old.Close()
+			_, err = files(shell.ActionUnpack, "/", archiveOf(t, &tar.Header{Name: "conf", Mode: 0o644}, &tar.Header{Name: "conf", Mode: 0o644, Size: 5}))
+			if got, _ := io.ReadAll(old); err != nil || len(got) != 5 {
+				t.Errorf("%s: the file that was there has %q, %v", name, got, err)
+			}
+		})
 	}
 }
 
