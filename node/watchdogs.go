@@ -49,6 +49,7 @@ func (n *Node) readSample(s *doctor.Sample, all bool) {
 	if disk, err := doctor.ReadDisk(n.cfg.Data); err == nil {
 		s.Disk = disk
 	}
+	s.VolumeDisk, _ = doctor.ReadDisk(n.cfg.Dir("volumes")) // empty if there is no such directory
 	if n.voter != nil {
 		st := n.voter.Stats()
 		s.Log = doctor.Log{Slow: max(st.LastWrite, st.WriteStuck), Failure: st.DiskError, Unfit: st.Unfit}

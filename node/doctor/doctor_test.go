@@ -48,6 +48,8 @@ func TestExamine(t *testing.T) {
 		want   string
 	}{
 		{"nothing is wrong", func(*Sample) {}, ""},
+		{"the disk of the volumes is full", func(s *Sample) { s.VolumeDisk = Disk{Size: 1 << 40, ReserveWanted: 1} }, "D001 error"},
+		{"that is the only disk", func(s *Sample) { s.Disk.Free = 0; s.VolumeDisk = s.Disk }, "D001 error"},
 		{"little space", func(s *Sample) { s.Disk.Free = 4 << 30 }, "D001 warning"},
 		{"very little space", func(s *Sample) { s.Disk.Free = 1 << 30 }, "D001 error"},
 		{"a tenth of a large disk is enough", func(s *Sample) { s.Disk.Size, s.Disk.Free = 4<<40, 6<<30 }, ""},

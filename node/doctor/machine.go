@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -44,8 +45,22 @@ const (
 // hysteresis.
 type Previous func(Code) Severity
 
-func checkDisk(s *Sample, previous Previous) []Finding {
-	d := s.Disk
+// checkDisks returns the worse finding of each kind for the disks of the data directory and of the volumes.
+func checkDisks(s *Sample, previous Previous) []Finding {
+	out := checkDisk(s.Disk, previous)
+	volumes := s.VolumeDisk
+	volumes.ReserveWanted = 0 // that file is for the log
+	for _, f := range checkDisk(volumes, previous) {
+		if i := slices.IndexFunc(out, func(o Finding) bool { return o.Code == f.Code }); i < 0 {
+			out = append(out, f)
+		} else if f.Severity == Error && out[i].Severity != Error {
+			out[i] = f
+		}
+	}
+	return out
+}
+
+func checkDisk(d Disk, previous Previous) []Finding {
 	if d.Size == 0 {
 		return nil
 	}

@@ -9,6 +9,8 @@ type Sample struct {
 	Node   string // name
 	Master bool
 
+	VolumeDisk Disk // may be another one than Disk
+
 	Disk    Disk
 	Log     Log
 	Clock   Clock
