@@ -40,6 +40,11 @@ func (a *app) labVerb(v lab.Verb) *cobra.Command {
 		c.Args = cobra.MinimumNArgs(v.Min)
 	}
 	c.RunE = func(cmd *cobra.Command, args []string) error {
+		if name, _, named := strings.Cut(a.lab, "/"); named && name != "" && v.Name != "up" && !cmd.Flags().Changed("name") && !cmd.Flags().Changed("dir") {
+			if err := cmd.Flags().Set("name", name); err != nil { // or a fault would hit another lab than the other commands use
+				return model.Errorf(model.CodeNotFound, "the lab of %s is not found", a.lab).Because("%v", err).Try("name its directory with --dir")
+			}
+		}
 		log := slog.New(slog.NewTextHandler(a.errOut, &slog.HandlerOptions{Level: slog.LevelWarn}))
 		res, err := v.Run(cmd.Context(), lab.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Log: log}, args)
 		var exit *lab.ExitError
