@@ -4,6 +4,8 @@ import (
 	"errors"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -129,4 +131,104 @@ func TestDistantTimes(t *testing.T) {
 			}
 		}
 	})
+}
+
+// Caches and sessions are written under another name and renamed, by several processes at once.
+func TestFileThatIsReplacedAllTheTime(t *testing.T) {
+	aloneAndShared(t, func(t *testing.T, dir string) {
+		must(t, os.WriteFile(dir+"/conf", []byte("a"), 0o644))
+		var all sync.WaitGroup
+		end := time.Now().Add(2 * time.Second)
+		repeat := func(do func() error) {
+			all.Go(func() {
+				for time.Now().Before(end) {
+					if err := do(); err != nil {
+						t.Error(err)
+						return
+					}
+				}
+			})
+		}
+		for _, name := range []string{dir + "/1", dir + "/2", dir + "/3"} {
+			repeat(func() error {
+				return errors.Join(os.WriteFile(name, []byte("a"), 0o644), syscall.Rename(name, dir+"/conf"))
+			})
+		}
+		repeat(has(dir+"/conf", "a"))
+		repeat(func() error { _, err := os.Stat(dir + "/conf"); return err })
+		repeat(func() error { return os.Chmod(dir+"/conf", 0o644) })
+		all.Wait()
+	})
+}
+
+func TestSharedFlocksBecomeExclusiveInTurn(t *testing.T) {
+	aloneAndShared(t, func(t *testing.T, dir string) {
+		a, b := openBoth(t, dir, dir)
+		done := make(chan error, 2)
+		must(t, errors.Join(unix.Flock(int(a.Fd()), unix.LOCK_SH), unix.Flock(int(b.Fd()), unix.LOCK_SH)))
+		for _, f := range []*os.File{a, b} {
+			go func(fd int) {
+				err := unix.Flock(fd, unix.LOCK_EX)
+				for err == unix.EINTR {
+					err = unix.Flock(fd, unix.LOCK_EX)
+				}
+				done <- errors.Join(err, unix.Flock(fd, unix.LOCK_UN))
+			}(int(f.Fd()))
+		}
+		for range 2 {
+			select {
+			case err := <-done:
+				must(t, err)
+			case <-time.After(20 * time.Second):
+				t.Error("they wait for each other")
+				must(t, unix.Flock(int(a.Fd()), unix.LOCK_UN))
+			}
+		}
+	})
+}
+
+func TestWriteOfAUserRemovesPrivileges(t *testing.T) {
+	aloneAndShared(t, func(t *testing.T, dir string) {
+		for d := filepath.Dir(dir); d != os.TempDir() && d != "/"; d = filepath.Dir(d) {
+			must(t, os.Chmod(d, 0o755))
+		}
+		for _, write := range []string{"echo >>$D/f", "echo 1<>$D/f"} {
+			for mode, want := range map[uint32]uint32{0o4777: 0o777, 0o6777: 0o777, 0o666: 0o666} {
+				must(t, errors.Join(os.WriteFile(dir+"/f", []byte("program"), 0o644), unix.Chmod(dir+"/f", mode), as(t, 1000, dir, write)))
+				var st unix.Stat_t
+				if err := unix.Stat(dir+"/f", &st); err != nil || st.Mode&0o7777 != want {
+					t.Errorf("%s: %#o has become %#o, %v", write, mode, st.Mode, err)
+				}
+			}
+		}
+	})
+}
+
+// A container keeps its mount, whatever the host does afterwards. The test runs alone, since other mounts have the same name.
+func TestContainerThatHasLostItsMount(t *testing.T) {
+	v := newVolume(t)
+	s, inside := v.spec(1), t.TempDir()
+	container := exec.CommandContext(t.Context(), "unshare", "--mount", "sh", "-c", `mount --bind "$0" "$1" && echo && exec sleep 60`, v.mount(1), inside)
+	out, err := container.StdoutPipe()
+	must(t, errors.Join(err, container.Start()))
+	defer func() { _, _ = container.Process.Kill(), container.Wait() }()
+	_, err = out.Read(make([]byte, 1))
+	must(t, err)
+	if s.LostBy(container.Process.Pid) {
+		t.Error("it is lost from the beginning")
+	}
+	st, _ := read(s.stateFile())
+	must(t, unix.Kill(st.PID, unix.SIGKILL))
+	soon(t, "after the end of its process", func() error {
+		if !s.LostBy(container.Process.Pid) {
+			return errors.New("it is not lost")
+		}
+		return nil
+	})
+	must(t, Mount(t.Context(), s))
+	v.kill() // a mount that only waits for its server is not lost
+	defer v.start()
+	if old, now := s.LostBy(container.Process.Pid), s.LostBy(os.Getpid()); !old || now {
+		t.Errorf("after a new mount the old one is lost: %v, the new one: %v", old, now)
+	}
 }

@@ -30,6 +30,8 @@ type fileSystem struct {
 	nodes  map[uint64]*node
 	open   map[uint64]*handle // by FUSE file handle
 	nextFH uint64
+
+	retries map[uint32]*retry // by thread, see retry.go
 }
 
 // node is an inode that the kernel references. Its id is the server's fileid, which is never
@@ -39,6 +41,7 @@ type node struct {
 	lookups uint64
 	file    *client.File // while it is open; guarded by fileSystem.mu
 	opens   int
+	setuid  bool       // its last known mode has privileges
 	cached  int        // opens whose data the kernel caches
 	period  uint64     // for which that data is valid, see client.Exclusive
 	last    *fuse.Attr // of what can be open without keeping its inode: a directory, pipe or socket
@@ -67,7 +70,7 @@ type handle struct {
 
 func newFileSystem(c *client.Client, root proto.Attr) *fileSystem {
 	return &fileSystem{RawFileSystem: fuse.NewDefaultRawFileSystem(), c: c, root: root,
-		nodes: map[uint64]*node{fuse.FUSE_ROOT_ID: {lookups: 1}}, open: map[uint64]*handle{}}
+		nodes: map[uint64]*node{fuse.FUSE_ROOT_ID: {lookups: 1}}, open: map[uint64]*handle{}, retries: map[uint32]*retry{}}
 }
 
 func (fs *fileSystem) String() string { return "appliance-volume" }
@@ -147,6 +150,7 @@ func (fs *fileSystem) enter(a *proto.Attr, out *fuse.EntryOut) {
 		n = &node{fh: a.FH}
 		fs.nodes[a.Fileid] = n
 	}
+	n.setuid = privileges(a.Mode) != 0
 	if n.lookups++; a.Type != proto.Reg && a.Type != proto.Lnk {
 		n.last = new(out.Attr)
 	}
@@ -193,7 +197,7 @@ func (fs *fileSystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name stri
 	if !ok {
 		return fuse.Status(syscall.ESTALE)
 	}
-	a, err := fs.c.Lookup(wait(cancel, h), dir, name)
+	a, err := fs.lookup(wait(cancel, h), h.Pid, dir, name)
 	if st := statusIn(h.NodeId, err); st == fuse.ENOENT && fs.valid() > 0 {
 		out.SetEntryTimeout(fs.valid()) // the kernel keeps that there is none
 		return fuse.OK
@@ -216,14 +220,52 @@ func (fs *fileSystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *f
 	} else {
 		a, err = fs.c.Getattr(wait(cancel, &in.InHeader), fh)
 	}
-	if st := status(err); st == fuse.Status(syscall.ESTALE) {
+	if st := fs.statusOfNode(&in.InHeader, err); st == fuse.Status(syscall.ESTALE) {
 		return fs.removedAttr(in.NodeId, &out.Attr)
 	} else if err != nil {
 		return st
 	}
+	fs.noteMode(&a)
 	fill(&a, &out.Attr)
 	out.SetTimeout(fs.valid())
 	return fuse.OK
+}
+
+// privileges returns the bits of a mode that a write of an ordinary user removes. Without the right of the group to
+// execute the file, S_ISGID is none.
+func privileges(mode uint32) uint32 {
+	if mode&syscall.S_IXGRP == 0 {
+		return mode & syscall.S_ISUID
+	}
+	return mode & (syscall.S_ISUID | syscall.S_ISGID)
+}
+
+func (fs *fileSystem) noteMode(a *proto.Attr) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	if n := fs.nodes[a.Fileid]; n != nil {
+		n.setuid = privileges(a.Mode) != 0
+	}
+}
+
+// removePrivileges does that before a direct write; for others the kernel does it.
+func (fs *fileSystem) removePrivileges(by client.Caller, h *handle) error {
+	fs.mu.Lock()
+	n := fs.nodes[h.ino]
+	setuid := n != nil && n.setuid
+	fs.mu.Unlock()
+	if !setuid {
+		return nil
+	}
+	a, err := fs.c.Getattr(by, n.fh)
+	if err == nil && privileges(a.Mode) != 0 {
+		a, err = fs.c.Setattr(by, n.fh, h.f, proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: a.Mode &^ privileges(a.Mode)})
+		fs.kernel.drop(h.ino, -1, 0) // only the attributes
+	}
+	if err == nil {
+		fs.noteMode(&a)
+	}
+	return err
 }
 
 // removedAttr returns the attributes of a node that the volume does not have any more.
@@ -278,8 +320,9 @@ func (fs *fileSystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *f
 	}
 	a, err := fs.c.Setattr(by, fh, f, setAttr(in))
 	if err != nil {
-		return status(err)
+		return fs.statusOfNode(&in.InHeader, err)
 	}
+	fs.noteMode(&a)
 	fill(&a, &out.Attr)
 	out.SetTimeout(fs.valid())
 	return fuse.OK
@@ -389,7 +432,7 @@ func (fs *fileSystem) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string,
 	}
 	a, err := fs.c.Link(wait(cancel, &in.InHeader), fh, dir, name)
 	if err != nil {
-		return status(err)
+		return fs.statusOfNode(&in.InHeader, err)
 	}
 	fs.enter(&a, out)
 	return fuse.OK

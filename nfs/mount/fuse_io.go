@@ -112,7 +112,7 @@ func (fs *fileSystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Op
 	}
 	f, err := fs.c.Open(wait(cancel, &in.InHeader), fh, in.NodeId)
 	if err != nil {
-		return status(err)
+		return fs.statusOfNode(&in.InHeader, err)
 	}
 	out.Fh, out.OpenFlags = fs.opened(newHandle(in.NodeId, f, in.Flags))
 	return fuse.OK
@@ -147,6 +147,11 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 		w = h.as(w, in.LockOwner)
 	} else {
 		w = h.asAny(w)
+	}
+	if in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0 {
+		if err := fs.removePrivileges(w, h); err != nil {
+			return 0, status(err)
+		}
 	}
 	var err error
 	paged := in.WriteFlags&fuse.WRITE_CACHE != 0
@@ -304,7 +309,23 @@ func (fs *fileSystem) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 }
 
 func (fs *fileSystem) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
+	if in.LkFlags&fuse.LK_FLOCK != 0 {
+		return fs.setLock(cancel, in, flockWait)
+	}
 	return fs.setLock(cancel, in, (*client.File).LockWait)
+}
+
+// flockWait gives up a shared lock before it waits for the exclusive one, as flock(2) says. Otherwise two that do so would
+// wait for each other.
+func flockWait(f *client.File, by client.Caller, owner string, r lockrange.Range) error {
+	err := f.Lock(by, owner, r)
+	if err != syscall.EAGAIN {
+		return err
+	}
+	if err := f.Unlock(by, owner, r); err != nil {
+		return err
+	}
+	return f.LockWait(by, owner, r)
 }
 
 func (fs *fileSystem) setLock(cancel <-chan struct{}, in *fuse.LkIn, lock func(*client.File, client.Caller, string, lockrange.Range) error) fuse.Status {
