@@ -35,6 +35,8 @@ type Volumes interface {
 	// Mount makes the volume available and returns its directory on the
 	// host. It is idempotent. A volume stays mounted while any task uses it.
 	Mount(ctx context.Context, name string) (dir string, err error)
+	// MountLost reports whether the mount that the container of a process has of a volume has ended for good.
+	MountLost(name string, pid int) bool
 	// MountNFS is Mount for a directory of another NFS server, see model.VolumeMount.
 	MountNFS(ctx context.Context, source string) (dir string, err error)
 	// Ping returns an error if the server of such a directory does not answer: all who use it wait.

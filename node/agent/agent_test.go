@@ -114,6 +114,9 @@ type mounted string
 
 func (m mounted) Mount(context.Context, string) (string, error) { return string(m), nil }
 
+// MountLost does as if the volume with this name was.
+func (m mounted) MountLost(name string, _ int) bool { return name == "lost" }
+
 func (m mounted) MountNFS(ctx context.Context, source string) (string, error) {
 	return string(m), m.Ping(ctx, source)
 }
@@ -241,6 +244,18 @@ func TestTaskWaitsForAnNFSServer(t *testing.T) {
 	p := &prober{waits: func(context.Context) string { return "waiting for files:/a" }}
 	if got := p.cause(t.Context(), model.Check{Type: "tcp"}, errors.New("timeout")); got.why != "waiting for files:/a" {
 		t.Errorf("the failed check says %q", got.why)
+	}
+}
+
+func TestTaskThatHasLostAVolumeFails(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	b.start()
+	b.app(model.AppSpec{Image: "web:1", Volumes: []model.VolumeMount{{Name: "kept", Path: "/a"}, {Name: "lost", Path: "/b"}}})
+	b.place("web.1")
+	b.state("web.1", model.TaskFailed)
+	if why := b.task("web.1").Status.Message; !strings.Contains(why, "it has lost volume lost") {
+		t.Errorf("it says %q", why)
 	}
 }
 

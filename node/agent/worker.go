@@ -35,7 +35,7 @@ type worker struct {
 	stopOnce sync.Once
 	stopped  chan struct{}
 	stopWhy  string
-	failWhy  string // why the agent ended the task: it failed its checks
+	failWhy  string // why the agent ended the task, see fail
 	started  func() // frees the task's slot in Agent.starts; nil if it was not started by this worker
 }
 
@@ -81,8 +81,8 @@ func (w *worker) stop(why string) {
 	})
 }
 
-// fail tells the worker to end its task because it failed its checks, unless it is to
-// end anyway.
+// fail tells the worker to end its task because it failed its checks or lost a volume,
+// unless it is to end anyway.
 func (w *worker) fail(why string) {
 	w.stopOnce.Do(func() {
 		w.stopWhy, w.failWhy = why, why
@@ -230,6 +230,9 @@ func (w *worker) supervise(ctx context.Context) (runtime.Exit, error) {
 		wg.Add(1)
 		go func() { defer wg.Done(); p.run(probing) }()
 	}
+	if claims := w.a.claims(&w.task, &w.spec); w.a.cfg.Volumes != nil && slices.ContainsFunc(claims, func(c model.Claim) bool { return !c.Local }) {
+		wg.Go(func() { w.watchMounts(probing, claims) })
+	}
 	select {
 	case o := <-ended:
 		return o.exit, o.err
@@ -256,6 +259,27 @@ func (w *worker) supervise(ctx context.Context) (runtime.Exit, error) {
 		return runtime.Exit{}, ctx.Err()
 	case <-time.After(w.grace() + 10*time.Second):
 		return runtime.Exit{}, errors.New("the task did not end after SIGKILL")
+	}
+}
+
+// mountCheck is the time between two looks at the volumes of a task.
+const mountCheck = 5 * time.Second
+
+// watchMounts ends the task if it has lost a volume: only a new container can get it again, and the app may have no check
+// that notices.
+func (w *worker) watchMounts(ctx context.Context, claims []model.Claim) {
+	pid := 0
+	for sleep.For(ctx, sleep.Next(mountCheck)) == nil {
+		if pid == 0 {
+			st, _ := w.a.cfg.Runtime.Inspect(ctx, containerID(w.task.ID)) // or the next time
+			pid = st.Pid
+		}
+		for _, c := range claims {
+			if w.a.cfg.Volumes.MountLost(c.Volume, pid) {
+				w.fail("it has lost volume " + c.Volume + ": the process that mounts it on this node has ended")
+				return
+			}
+		}
 	}
 }
 

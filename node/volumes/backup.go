@@ -148,7 +148,7 @@ func (v *Service) Restore(ctx context.Context, name string, in io.Reader) (model
 			err = r.Put(head.Name, parts)
 		}
 		if err != nil {
-			return vol, fmt.Errorf("restore volume %s: %w", name, err)
+			return vol, fmt.Errorf("copy the data for volume %s: %w", name, err)
 		}
 	}
 	return vol, ctx.Err()

@@ -168,6 +168,12 @@ func (v *Service) Mount(ctx context.Context, name string) (string, error) {
 	return spec.Target, nil
 }
 
+// MountLost implements agent.Volumes.
+func (v *Service) MountLost(name string, pid int) bool {
+	vol := state.Volumes.Get(v.Store.Snapshot(), name)
+	return vol != nil && !vol.Local && v.spec(vol.Identity()).LostBy(pid)
+}
+
 // clientEnv is a variable of the node's environment. With "kernel" volumes are
 // mounted with the kernel's NFS client, if there is one.
 const clientEnv = "APPLIANCE_VOLUME_CLIENT"

@@ -18,8 +18,8 @@ import (
 )
 
 // TestCareOfVolumes does to Notejam's volume what an operator does: it moves it, upgrades and stops its master,
-// returns to a snapshot, clones and resizes it, and makes a backup. The master of another backup crashes. Then all
-// machines are lost, and one command brings the notes back on another one.
+// returns to a snapshot, clones and resizes it, and makes a backup. The master of another backup crashes, and so
+// does a mount. Then all machines are lost, and one command brings the notes back on another one.
 func TestCareOfVolumes(t *testing.T) {
 	t.Parallel()
 	needs.Root(t)
@@ -84,6 +84,7 @@ func TestCareOfVolumes(t *testing.T) {
 	saved := filepath.Join(t.TempDir(), "saved")
 	c.check(os.CopyFS(saved, os.DirFS(c.onHost(repository))))
 	c.losesBackup("backup", "create", repository, "--password-file", password)
+	c.losesMount()
 	c.must("lab", "down")
 	c = newCare(t, "mm3")
 	c.check(os.CopyFS(c.onHost(repository), os.DirFS(saved)))
@@ -204,6 +205,15 @@ app:
 	c.eventually(func(ctx context.Context) error { return c.prints(ctx, "frozen", "volumes", "ls", "cold") })
 	c.must("lab", "kill", "mm1")
 	c.eventually(func(ctx context.Context) error { return c.prints(ctx, "thawed", "volumes", "ls", "cold") })
+}
+
+// losesMount checks that the app of losesBackup, which has no checks, gets its volume back after a crash of the mount process.
+func (c care) losesMount() {
+	c.t.Helper()
+	c.must("lab", "exec", "mm1", "sh", "-c", `kill -9 $(sed -n '/"cold@/s/.*"pid":\([0-9]*\).*/\1/p' /run/appliance/mounts/*.json)`)
+	c.eventually(func(ctx context.Context) error {
+		return c.prints(ctx, "/data/thawed", "exec", "cold", "--", "sh", "-c", "echo /data/*")
+	})
 }
 
 // visitor waits until the app answers on the first machine.
