@@ -41,7 +41,7 @@ type node struct {
 	lookups uint64
 	file    *client.File // while it is open; guarded by fileSystem.mu
 	opens   int
-	setuid  bool       // its last known mode has privileges
+	setuid  bool       // its last known mode has setuidBits
 	cached  int        // opens whose data the kernel caches
 	period  uint64     // for which that data is valid, see client.Exclusive
 	last    *fuse.Attr // of what can be open without keeping its inode: a directory, pipe or socket
@@ -150,7 +150,7 @@ func (fs *fileSystem) enter(a *proto.Attr, out *fuse.EntryOut) {
 		n = &node{fh: a.FH}
 		fs.nodes[a.Fileid] = n
 	}
-	n.setuid = privileges(a.Mode) != 0
+	n.setuid = setuidBits(a.Mode) != 0
 	if n.lookups++; a.Type != proto.Reg && a.Type != proto.Lnk {
 		n.last = new(out.Attr)
 	}
@@ -229,43 +229,6 @@ func (fs *fileSystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *f
 	fill(&a, &out.Attr)
 	out.SetTimeout(fs.valid())
 	return fuse.OK
-}
-
-// privileges returns the bits of a mode that a write of an ordinary user removes. Without the right of the group to
-// execute the file, S_ISGID is none.
-func privileges(mode uint32) uint32 {
-	if mode&syscall.S_IXGRP == 0 {
-		return mode & syscall.S_ISUID
-	}
-	return mode & (syscall.S_ISUID | syscall.S_ISGID)
-}
-
-func (fs *fileSystem) noteMode(a *proto.Attr) {
-	fs.mu.Lock()
-	defer fs.mu.Unlock()
-	if n := fs.nodes[a.Fileid]; n != nil {
-		n.setuid = privileges(a.Mode) != 0
-	}
-}
-
-// removePrivileges does that before a direct write; for others the kernel does it.
-func (fs *fileSystem) removePrivileges(by client.Caller, h *handle) error {
-	fs.mu.Lock()
-	n := fs.nodes[h.ino]
-	setuid := n != nil && n.setuid
-	fs.mu.Unlock()
-	if !setuid {
-		return nil
-	}
-	a, err := fs.c.Getattr(by, n.fh)
-	if err == nil && privileges(a.Mode) != 0 {
-		a, err = fs.c.Setattr(by, n.fh, h.f, proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: a.Mode &^ privileges(a.Mode)})
-		fs.kernel.drop(h.ino, -1, 0) // only the attributes
-	}
-	if err == nil {
-		fs.noteMode(&a)
-	}
-	return err
 }
 
 // removedAttr returns the attributes of a node that the volume does not have any more.

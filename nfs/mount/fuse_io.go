@@ -149,7 +149,7 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 		w = h.asAny(w)
 	}
 	if in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0 {
-		if err := fs.removePrivileges(w, h); err != nil {
+		if err := fs.clearSetuid(w, h); err != nil {
 			return 0, status(err)
 		}
 	}

@@ -21,13 +21,13 @@ import (
 	"slices"
 	"sort"
 	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
 	"appliance/nfs/client"
 	"appliance/nfs/rpc"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -299,43 +299,41 @@ func (st Status) healthy() bool { return mounted(st.Target) && st.alive() }
 
 // mounted reports whether the target is an NFS mount or one of this package.
 func mounted(target string) bool {
-	return slices.ContainsFunc(mountsOf("self"), func(m entry) bool { return m.at == target })
+	return mountAt(target) != nil
+}
+
+// mountAt returns nil unless the target is mounted.
+func mountAt(target string) *mountinfo.Info {
+	for _, m := range slices.Backward(mountsOf("self")) {
+		if m.Mountpoint == target {
+			return m
+		}
+	}
+	return nil
 }
 
 // LostBy reports whether a process, such as that of a container, has a FUSE mount of the volume whose mount process has
 // ended. Every access to its files fails then, also after the volume was mounted again.
 func (s Spec) LostBy(pid int) bool {
-	device := ""
-	if (Status{Spec: s}).alive() {
-		for _, m := range mountsOf("self") {
-			if m.at == s.Target {
-				device = m.device
-			}
-		}
-	}
-	return slices.ContainsFunc(mountsOf(strconv.Itoa(pid)), func(m entry) bool {
-		if m.kind != fuseType || m.source != s.Volume || m.device == device {
+	own, alive := mountAt(s.Target), Status{Spec: s}.alive()
+	return slices.ContainsFunc(mountsOf(strconv.Itoa(pid)), func(m *mountinfo.Info) bool {
+		if m.FSType != fuseType || m.Source != s.Volume || alive && own != nil && m.Major == own.Major && m.Minor == own.Minor {
 			return false // without access to it, which could wait
 		}
-		_, err := os.Stat(fmt.Sprintf("/proc/%d/root%s", pid, m.at))
+		_, err := os.Stat(fmt.Sprintf("/proc/%d/root%s", pid, m.Mountpoint))
 		return errors.Is(err, syscall.ENOTCONN)
 	})
 }
 
-// entry is a line of proc_pid_mountinfo(5).
-type entry struct{ device, at, kind, source string }
-
 // mountsOf returns the NFS mounts of a process and those of this package; none if it has ended.
-func mountsOf(process string) (out []entry) {
-	b, _ := os.ReadFile("/proc/" + process + "/mountinfo")
-	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-	for _, line := range strings.Split(string(b), "\n") {
-		f := strings.Fields(line)
-		if i := slices.Index(f, "-"); i >= 6 && i+2 < len(f) && (f[i+1] == fuseType || strings.HasPrefix(f[i+1], "nfs")) {
-			out = append(out, entry{f[2], unescape.Replace(f[4]), f[i+1], unescape.Replace(f[i+2])})
-		}
+func mountsOf(process string) []*mountinfo.Info {
+	f, err := os.Open("/proc/" + process + "/mountinfo")
+	if err != nil {
+		return nil
 	}
-	return out
+	defer f.Close()
+	all, _ := mountinfo.GetMountsFromReader(f, mountinfo.FSTypeFilter(fuseType, "nfs", "nfs4"))
+	return all
 }
 
 // lock validates the spec and locks out other mounts and releases with its state directory.

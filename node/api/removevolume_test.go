@@ -21,12 +21,8 @@ func TestRemoveVolume(t *testing.T) {
 	if resp := h.call(t, http.MethodDelete, "/volumes/data", "", nil); resp.StatusCode != http.StatusConflict {
 		t.Errorf("during an upgrade: %d", resp.StatusCode)
 	}
-	var nodes []command.NodeLevel
-	for n := range state.Nodes.All(h.Store.Snapshot()) {
-		nodes = append(nodes, command.NodeLevel{Node: n.ID, Level: command.Speaks})
-	}
-	h.Must(&command.RaiseLevel{Level: command.Speaks, Nodes: nodes, At: commandtest.Start},
-		&command.RegisterNode{Node: model.Node{ID: "id-ms2", Name: "mm2", Role: model.RoleMaster, Status: model.NodeReady, Level: command.Speaks}})
+	h.Raise()
+	h.Must(&command.RegisterNode{Node: model.Node{ID: "id-ms2", Name: "mm2", Role: model.RoleMaster, Status: model.NodeReady, Level: command.Speaks}})
 	before := h.Store.Snapshot()
 	go func() { // mm1 deletes its copy
 		if before.Wait(context.Background(), state.RemovedVolumes.Name) == nil {

@@ -37,7 +37,7 @@ func (s *Server) run(ctx context.Context, t *model.Task, spec runtime.ExecSpec) 
 func killHooks(ctx context.Context, first int) {
 	ctx, cancel := context.WithTimeout(ctx, killTime)
 	defer cancel()
-	container := mountsOf(first)
+	container := mountNamespace(first)
 	all, _ := os.ReadDir("/proc") // then there are none
 	for _, e := range all {
 		pid, err := strconv.Atoi(e.Name())
@@ -49,8 +49,8 @@ func killHooks(ctx context.Context, first int) {
 	}
 }
 
-// mountsOf names the mount namespace of a process, which each container has for itself; "" if it has ended.
-func mountsOf(pid int) string {
+// mountNamespace names that of a process, which each container has for itself; "" if it has ended.
+func mountNamespace(pid int) string {
 	name, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/mnt", pid))
 	return name
 }
@@ -58,7 +58,7 @@ func mountsOf(pid int) string {
 // isHook reports whether a process of a container has hookEnv, and was started from outside: it leads a session, and its
 // parent is not in the container.
 func isHook(pid int, container string) bool {
-	if mountsOf(pid) != container {
+	if mountNamespace(pid) != container {
 		return false
 	}
 	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))            // it may have ended
@@ -66,7 +66,7 @@ func isHook(pid int, container string) bool {
 	if len(f) < 4 || f[3] != strconv.Itoa(pid) {
 		return false
 	}
-	if parent, _ := strconv.Atoi(f[1]); mountsOf(parent) == container {
+	if parent, _ := strconv.Atoi(f[1]); mountNamespace(parent) == container {
 		return false
 	}
 	env, _ := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))

@@ -47,11 +47,11 @@ func TestOnlyUnfinishedHooksAreKilled(t *testing.T) {
 	}
 	hook := in(hookEnv, stays)
 	killHooks(t.Context(), first)
-	if mountsOf(hook) != "" {
+	if mountNamespace(hook) != "" {
 		t.Error("the hook still runs")
 	}
 	for what, pid := range others {
-		if mountsOf(pid) == "" {
+		if mountNamespace(pid) == "" {
 			t.Error(what, "was killed")
 		}
 	}

@@ -20,7 +20,7 @@ import (
 // the new volume.
 func (v *Service) Clone(ctx context.Context, from, to string, replace bool) error {
 	if replace && state.Volumes.Get(v.Store.Snapshot(), to) == nil && isSnapshot(from, to) {
-		return v.clone(ctx, from, to, false, func(source model.Volume) *model.Volume { return &source })
+		return v.clone(ctx, from, to, false, sameSettings)
 	}
 	return v.clone(ctx, from, to, replace, func(source model.Volume) *model.Volume {
 		if replace {
@@ -37,7 +37,7 @@ func (v *Service) Snapshot(ctx context.Context, of string) (string, error) {
 	for range snapshotAttempts {
 		now := time.Now()
 		name := snapshotName(of, now)
-		err := v.clone(ctx, of, name, false, func(source model.Volume) *model.Volume { return &source })
+		err := v.clone(ctx, of, name, false, sameSettings)
 		if model.CodeOf(err) != model.CodeConflict || state.Volumes.Get(v.Store.Snapshot(), name) == nil {
 			return name, err
 		}
@@ -47,6 +47,8 @@ func (v *Service) Snapshot(ctx context.Context, of string) (string, error) {
 	}
 	return "", model.Errorf(model.CodeConflict, "no snapshot of %s was made", of).Because("others are made at the same time, and each second has one name").Try("try again")
 }
+
+func sameSettings(source model.Volume) *model.Volume { return &source }
 
 // snapshotAttempts limits how many names Snapshot tries.
 const snapshotAttempts = 5

@@ -6,7 +6,8 @@ import (
 )
 
 // KillExec kills a process of Exec by its id on this machine, and the process group that it leads: runc starts it in a
-// session of its own. Otherwise the children of a shell would go on after a time limit. It is no error if it has ended.
+// session of its own. Otherwise the children of a shell would go on after a time limit. The error is that of kill(2), such as
+// EPERM; there is none if the process has ended.
 func KillExec(pid int) error {
 	if pid <= 1 {
 		return nil
