@@ -94,7 +94,7 @@ func (v *Volume) dropSegments(last uint64) error {
 		st, err := os.Stat(s.path)
 		switch {
 		case err != nil:
-		case st.Size() >= v.o.Checkpoint && st.Size() <= 2*v.o.Checkpoint && v.DiskFree() > 16*uint64(v.o.Checkpoint):
+		case st.Size() >= v.o.Checkpoint && st.Size() <= 4*v.o.Checkpoint && v.DiskFree() > 16*uint64(st.Size()):
 			err = os.Rename(s.path, spare)
 		default:
 			if err = os.Remove(spare); err == nil || errors.Is(err, os.ErrNotExist) {

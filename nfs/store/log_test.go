@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"appliance/nfs/buffer"
 )
 
 // busyDisk is a segment during each of whose writes as much more arrives.
@@ -80,7 +82,7 @@ func testSegment(t *testing.T, direct bool) {
 			want = append(want, b...)
 		}
 		if i%15 == 0 { // around the end of the memory for one write
-			b := make([]byte, directWrite*(1+i%2)-len(want)%diskBlock+i%4-1)
+			b := make([]byte, buffer.MaxAligned*(1+i%2)-len(want)%diskBlock+i%4-1)
 			rand.NewChaCha8([32]byte{byte(i)}).Read(b)
 			batch, want = append(batch, b), append(want, b...)
 		}

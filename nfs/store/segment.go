@@ -4,7 +4,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"unsafe"
 
 	"appliance/nfs/buffer"
 
@@ -30,9 +29,8 @@ type osFile struct {
 }
 
 const (
-	diskBlock   = 4 << 10
-	smallWrite  = 64 << 10 // bytes below which a batch gets zeroAhead
-	directWrite = 4 << 20  // bytes in one system call, at most
+	diskBlock  = 4 << 10
+	smallWrite = 64 << 10 // bytes below which a batch gets zeroAhead
 )
 
 // spareName is a segment that was not needed any more. The next one gets its disk space: to free and allocate as much
@@ -86,10 +84,12 @@ func (o *osFile) Writev(bufs [][]byte) error {
 
 // writeBlocks appends n bytes, in whole blocks that are aligned in the file and in memory.
 func (o *osFile) writeBlocks(to *os.File, bufs [][]byte, n int) error {
-	size := min(wholeBlocks(len(o.tail)+n), directWrite)
-	memory := buffer.Get(max(size+diskBlock, buffer.Large))
-	defer buffer.Free(memory)
-	blocks := memory[-uintptr(unsafe.Pointer(&memory[0]))%diskBlock:][:size]
+	memory, err := buffer.GetAligned(wholeBlocks(len(o.tail) + n))
+	if err != nil {
+		return err
+	}
+	defer memory.Free()
+	blocks, size := memory.B, len(memory.B)
 	start, used := o.at-int64(len(o.tail)), copy(blocks, o.tail)
 	for _, b := range bufs {
 		for len(b) > 0 {

@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
-	"maps"
 	"math"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
+
+	"appliance/nfs/buffer"
 )
 
 // Each block of a data file has a checksum (CRC-32C) in a separate file, which is written at a
@@ -22,33 +22,16 @@ import (
 // reach the disk before its log record, so the first write to a block with a checksum waits for its
 // record. See Volume.Write.
 const (
-	sumBlock  = 4 << 10
-	sumBlocks = 64         // are read at once for a checkpoint
-	sumLen    = 4          // 0: no checksum, for a hole or for data of older releases
-	sumLost   = 0x6c6f7374 // of a damaged block whose checksum is not known; all releases find it wrong
-	sumsDir   = "sums"
+	sumBlock = 4 << 10
+	sumLen   = 4          // 0: no checksum, for a hole or for data of older releases
+	sumLost  = 0x6c6f7374 // of a damaged block whose checksum is not known; all releases find it wrong
+	sumsDir  = "sums"
 	// sumsName is the file that contains the LSN up to which the checksums are valid. A release
 	// without checksums does not update it, so the checksums that it leaves behind are recognized as
 	// invalid.
 	sumsName  = "sums.lsn"
 	sumsMagic = "appliance volume sums\n"
 )
-
-// blocks is a set of block numbers: single ones, and all from one on.
-type blocks struct {
-	from   uint64
-	single map[uint64]bool
-}
-
-func noBlocks() blocks { return blocks{from: math.MaxUint64, single: map[uint64]bool{}} }
-
-func (b blocks) has(i uint64) bool { return i >= b.from || b.single[i] }
-func (b blocks) empty() bool       { return b.from == math.MaxUint64 && len(b.single) == 0 }
-
-func (b *blocks) merge(o blocks) {
-	b.from = min(b.from, o.from)
-	maps.Copy(b.single, o.single)
-}
 
 // span returns the range of blocks that contain n bytes at off, n > 0.
 func span(off, n uint64) (from, to uint64) {
@@ -71,7 +54,7 @@ func (fs *files) changed(f *file, off, n uint64) (wait bool) {
 	defer fs.mu.Unlock()
 	for i, to := span(off, n); i < to; i++ {
 		wait = wait || f.closing.has(i) && !f.stale.has(i)
-		f.stale.single[i] = true
+		f.stale.add(i)
 	}
 	return wait
 }
@@ -80,7 +63,7 @@ func (fs *files) changed(f *file, off, n uint64) (wait bool) {
 func (fs *files) cut(f *file, size uint64) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	f.stale.single[size/sumBlock] = true
+	f.stale.add(size / sumBlock)
 	f.stale.from = min(f.stale.from, size/sumBlock)
 }
 
@@ -198,10 +181,10 @@ func (fs *files) verify(ino Ino, from uint64, data []byte, sums []uint32) error 
 // changed reports that. It verifies the blocks that are overwritten in part, because otherwise
 // their next checksum would make existing damage look valid.
 func (fs *files) guard(ino Ino, f *file, size, off, n uint64) (wait bool, err error) {
-	if n == 0 {
+	from, to := span(off, n)
+	if n == 0 || from*sumBlock >= size { // a block after the end has no checksum, or a durable record has cut it off
 		return false, nil
 	}
-	from, to := span(off, n)
 	_, wait, err = fs.sumsOf(ino, f, from, to)
 	if err != nil || !wait {
 		return wait, err
@@ -235,21 +218,16 @@ func (fs *files) updateSums(ino Ino, f *file, h *os.File) error {
 			return err
 		}
 	}
-	order := slices.Sorted(maps.Keys(closing.single))
-	buf := make([]byte, min(len(order), sumBlocks)*sumBlock)
-	for len(order) > 0 {
-		run := 1
-		for run < len(order) && run < sumBlocks && order[run] == order[0]+uint64(run) {
-			run++
-		}
-		raw, err := fs.sumRun(f, h, order[0], buf[:run*sumBlock])
+	buf := buffer.Get(sumBlocks * sumBlock)
+	defer buffer.Free(buf)
+	for first, n := range closing.runs() {
+		raw, err := fs.sumRun(f, h, first, buf[:n*sumBlock])
 		if err != nil {
 			return err
 		}
-		if _, err := s.WriteAt(raw, int64(order[0]*sumLen)); err != nil {
+		if _, err := s.WriteAt(raw, int64(first*sumLen)); err != nil {
 			return err
 		}
-		order = order[run:]
 	}
 	return s.Sync()
 }

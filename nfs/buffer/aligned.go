@@ -1,0 +1,46 @@
+package buffer
+
+import (
+	"runtime"
+	"sync"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// MaxAligned is the most that an Aligned has, in bytes: one huge page.
+const MaxAligned = 2 << 20
+
+// Aligned is memory for direct I/O (O_DIRECT in open(2)). From Large on it is a huge page if the kernel has one: a
+// virtual disk takes each physically contiguous piece by itself, and needs five times as long for pieces of 4 KiB.
+type Aligned struct {
+	B    []byte // begins at a page; valid until Free
+	pool *sync.Pool
+}
+
+var smallAligned, hugeAligned sync.Pool
+
+// GetAligned returns n bytes with any content, or MaxAligned if that is less. The caller must call Free.
+func GetAligned(n int) (*Aligned, error) {
+	pool, size := &smallAligned, Large
+	if n > Large {
+		pool, size = &hugeAligned, MaxAligned
+	}
+	a, ok := pool.Get().(*Aligned)
+	if !ok {
+		mapped, err := unix.Mmap(-1, 0, 2*size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+		if err != nil {
+			return nil, err
+		}
+		a = &Aligned{mapped[-uintptr(unsafe.Pointer(&mapped[0]))%uintptr(size):][:size:size], pool}
+		if size == MaxAligned {
+			_ = unix.Madvise(a.B, unix.MADV_HUGEPAGE) // small pages are only slower
+		}
+		runtime.AddCleanup(a, func(b []byte) { _ = unix.Munmap(b) }, mapped)
+	}
+	a.B = a.B[:min(n, size)]
+	return a, nil
+}
+
+// Free gives the memory to a later GetAligned.
+func (a *Aligned) Free() { a.pool.Put(a) }
