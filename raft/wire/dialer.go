@@ -110,7 +110,11 @@ func (d *Dialer) Dial(ctx context.Context, addr, alpn string) (net.Conn, error) 
 	if strings.HasPrefix(alpn, Raft) {
 		unacked = rpcUserTimeout
 	}
-	return d.dial(ctx, addr, alpn, unacked)
+	c, err := d.dial(ctx, addr, alpn, unacked)
+	if err != nil {
+		return nil, err
+	}
+	return forProtocol(c), nil
 }
 
 func (d *Dialer) dial(ctx context.Context, addr, alpn string, unacked time.Duration) (*tls.Conn, error) {
@@ -157,7 +161,7 @@ func dialTLS(ctx context.Context, addr string, conf *tls.Config, unacked time.Du
 		return nil, fmt.Errorf("connect to node at %s: %w", addr, err)
 	}
 	tune(raw, unacked)
-	conn := tls.Client(rawio.NewConn(raw), conf)
+	conn := tls.Client(&gatherer{Conn: rawio.NewConn(raw)}, conf)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		raw.Close()
 		return nil, fmt.Errorf("authenticate node at %s: %w", addr, explain(err))

@@ -190,7 +190,7 @@ func temporary(err error) bool {
 
 // handshake authenticates a connection and passes it to the handler of its protocol.
 func (s *Server) handshake(ctx context.Context, raw *tracked, conf *tls.Config) {
-	conn := tls.Server(raw, conf)
+	conn := tls.Server(&gatherer{Conn: raw}, conf)
 	hctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	err := conn.HandshakeContext(hctx)
 	cancel()
@@ -230,7 +230,7 @@ func (s *Server) dispatch(conn *tls.Conn, raw *tracked, peer Peer) {
 	}
 	defer conn.Close()
 	if fn := s.raw[alpn]; fn != nil {
-		fn(conn, peer)
+		fn(forProtocol(conn), peer)
 	}
 }
 

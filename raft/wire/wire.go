@@ -107,7 +107,7 @@ func verify(keys *pki.Keychain, cs tls.ConnectionState) (pki.Identity, error) {
 
 // PeerOf returns the peer of a connection from Dial or from a Server.
 func PeerOf(conn net.Conn) (Peer, error) {
-	tc, ok := conn.(*tls.Conn)
+	tc, ok := conn.(interface{ ConnectionState() tls.ConnectionState })
 	if !ok {
 		return Peer{}, fmt.Errorf("%w: not a connection between nodes", ErrRefused)
 	}

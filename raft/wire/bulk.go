@@ -1,0 +1,71 @@
+package wire
+
+import (
+	"crypto/tls"
+	"net"
+	"sync"
+	"sync/atomic"
+)
+
+// forProtocol returns a bulkConn if the protocol of a connection has large messages, and else the connection.
+func forProtocol(c *tls.Conn) net.Conn {
+	if alpn := c.ConnectionState().NegotiatedProtocol; alpn != NFS && alpn != Copies {
+		return c
+	}
+	return &bulkConn{Conn: c, below: c.NetConn().(*gatherer)}
+}
+
+// bulkConn sends the TLS records of a large write together. crypto/tls makes a system call for each 16 KiB, and the
+// receiver wakes up as often.
+type bulkConn struct {
+	*tls.Conn
+	below *gatherer
+	mu    sync.Mutex // held by Write
+}
+
+// Write implements net.Conn.
+func (c *bulkConn) Write(b []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(b) > maxPlaintext {
+		c.below.expected.Store(int64(len(b)))
+	}
+	return c.Conn.Write(b)
+}
+
+const (
+	maxPlaintext = 16 << 10 // bytes in a record (RFC 8446 section 5.1)
+	gatherSize   = 256 << 10
+)
+
+var gathered = sync.Pool{New: func() any { return new(make([]byte, 0, gatherSize)) }}
+
+// gatherer is a connection below TLS, which writes to it one record at a time. Records are longer than their plaintext, so
+// all have been sent when the Write above returns.
+type gatherer struct {
+	net.Conn
+	expected atomic.Int64 // bytes that will follow at once, at least
+	kept     *[]byte      // nil: nothing
+}
+
+// Write implements net.Conn.
+func (g *gatherer) Write(record []byte) (int, error) {
+	more := g.expected.Load() > 0 && g.expected.Add(-int64(len(record))) > 0
+	if g.kept == nil {
+		if !more {
+			return g.Conn.Write(record)
+		}
+		g.kept = gathered.Get().(*[]byte)
+	}
+	*g.kept = append(*g.kept, record...)
+	if more && len(*g.kept)+2*maxPlaintext <= gatherSize {
+		return len(record), nil
+	}
+	_, err := g.Conn.Write(*g.kept)
+	*g.kept = (*g.kept)[:0]
+	gathered.Put(g.kept)
+	if g.kept = nil; err != nil {
+		return 0, err
+	}
+	return len(record), nil
+}
