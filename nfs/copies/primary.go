@@ -30,6 +30,8 @@ const (
 	leaseTime = 1500 * time.Millisecond
 	// maxQueued limits what waits for a slow copy, in bytes.
 	maxQueued = 32 << 20
+	// atOnce is the most bytes that the empty buffer of a socket certainly takes.
+	atOnce = 32 << 10
 	// nearly is how many records a copy may lack when it begins to get the new ones.
 	nearly     = 1000
 	retryAfter = 500 * time.Millisecond
@@ -60,7 +62,8 @@ type Primary struct {
 	recording sync.Mutex // one change of the in-sync set at a time; locked before mu
 
 	mu       sync.Mutex
-	change   sync.Cond
+	change   sync.Cond // for await
+	work     sync.Cond // for sendNew
 	links    map[string]*link
 	counted  map[string]bool               // copies without which nothing is acknowledged
 	recorded []string                      // those of them that the cluster's log certainly calls complete
@@ -75,22 +78,22 @@ type Primary struct {
 
 type batch struct {
 	first, last uint64
-	frames      []byte
-	users       int // the primary while it is the newest one, and the links that have not sent it; guarded by Primary.mu
+	message     []byte // for the copies; nil if there are no records
+	users       int    // the primary while it is the newest one, and the links that have not sent it; guarded by Primary.mu
 }
 
 func newBatch(b store.Batch) *batch {
-	frames := buffer.Get(b.Bytes)[:0]
-	for _, part := range b.Frames {
-		frames = append(frames, part...)
+	out := &batch{first: b.First, last: b.Last, users: 1}
+	if b.Bytes > 0 {
+		out.message = encodeRecords(b.Frames...)
 	}
-	return &batch{first: b.First, last: b.Last, frames: frames, users: 1}
+	return out
 }
 
-// release frees the frames after their last use. Links that end leave that to the garbage collector.
+// release frees the message after its last use. Links that end leave that to the garbage collector.
 func (b *batch) release() {
 	if b.users--; b.users == 0 {
-		buffer.Free(b.frames)
+		buffer.Free(b.message)
 	}
 }
 
@@ -102,6 +105,7 @@ type link struct {
 	acked  uint64      // LSN
 	sent   []time.Time // of messages without answer
 	ask    bool        // a message shall be sent for its answer only
+	idle   bool        // sendNew waits for work
 	gone   bool
 }
 
@@ -117,7 +121,7 @@ func Lead(c Config, v *store.Volume, file []byte, epoch uint64, inSync []string,
 		c.Log = slog.New(slog.DiscardHandler)
 	}
 	p := &Primary{Config: c, volume: v, file: file, after: after, recorded: slices.Clone(inSync), links: map[string]*link{}, counted: map[string]bool{}, follows: map[string]context.CancelFunc{}, lost: map[string]bool{}, heard: map[string]time.Time{}}
-	p.change.L = &p.mu
+	p.change.L, p.work.L = &p.mu, &p.mu
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	for _, node := range inSync {
 		p.counted[node] = true
@@ -131,7 +135,7 @@ func Lead(c Config, v *store.Volume, file []byte, epoch uint64, inSync []string,
 	return p, err
 }
 
-// Close ends everything. Ship returns ErrMoved from then on if it had to wait for a copy.
+// Close ends everything. The wait of Ship returns ErrMoved from then on if a copy lacks its batch.
 func (p *Primary) Close() {
 	p.stop()
 	p.wake()
@@ -142,7 +146,13 @@ func (p *Primary) Close() {
 func (p *Primary) wake() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.changed()
+}
+
+// changed is wake with mu held.
+func (p *Primary) changed() {
 	p.change.Broadcast()
+	p.work.Broadcast()
 }
 
 // Want says which nodes shall have copies. Those that are not wanted any more do not count from the
@@ -170,20 +180,43 @@ func (p *Primary) Want(nodes []string) {
 }
 
 // Ship implements store.Shipper.
-func (p *Primary) Ship(b store.Batch) error {
+func (p *Primary) Ship(b store.Batch) (wait func() error) {
+	var beside sync.WaitGroup
+	if b.Bytes < besideSize {
+		p.distribute(b)
+	} else {
+		beside.Go(func() { p.distribute(b) })
+	}
+	return func() error {
+		beside.Wait()
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		return p.await(func(node string) bool {
+			l := p.links[node]
+			return l != nil && !l.gone && (l.acked >= b.Last || !b.Sync && l.queued < maxQueued)
+		})
+	}
+}
+
+// distribute gives a batch to all links.
+func (p *Primary) distribute(b store.Batch) {
 	next := newBatch(b)
+	var now []*link
 	p.mu.Lock()
-	defer p.mu.Unlock()
 	p.last.release()
 	p.last = next
 	for _, l := range p.links {
-		l.push(p.last)
+		if l.takesAtOnce(next) {
+			l.sent, now = append(l.sent, time.Now()), append(now, l)
+		} else {
+			l.push(next)
+			p.work.Broadcast()
+		}
 	}
-	p.change.Broadcast()
-	return p.await(func(node string) bool {
-		l := p.links[node]
-		return l != nil && !l.gone && (l.acked >= b.Last || !b.Sync && l.queued < maxQueued)
-	})
+	p.mu.Unlock()
+	for _, l := range now {
+		l.sendAtOnce(next, p.Late)
+	}
 }
 
 // Copied implements store.Shipper.
@@ -205,7 +238,7 @@ func (p *Primary) Confirm(ctx context.Context) error {
 		age := time.Since(p.heard[node])
 		if l := p.links[node]; l != nil && age > leaseTime/2 && len(l.sent) == 0 && !l.ask {
 			l.ask = true
-			p.change.Broadcast()
+			p.changed()
 		}
 		return age < leaseTime || ctx.Err() != nil
 	})
@@ -275,7 +308,7 @@ func (p *Primary) drop(done func(node string) bool) error {
 	for _, node := range late {
 		delete(p.counted, node)
 	}
-	p.change.Broadcast() // they may be back already
+	p.changed() // they may be back already
 	return nil
 }
 
@@ -330,16 +363,30 @@ func (p *Primary) disown(node string) {
 	}
 }
 
-// push is called with mu held.
+// takesAtOnce reports whether a batch can be sent without waiting: it is small, and the copy has answered all before, so
+// the buffer of the socket is empty. Called with mu held, like push and end.
+func (l *link) takesAtOnce(b *batch) bool {
+	return l.idle && !l.gone && !l.ask && len(l.queue) == 0 && len(l.sent) == 0 && len(b.message) > 0 && len(b.message) <= atOnce
+}
+
+// sendAtOnce saves the time to wake sendNew. The copy begins to write about when the primary does.
+func (l *link) sendAtOnce(b *batch, limit time.Duration) {
+	_ = l.conn.SetWriteDeadline(time.Now().Add(limit)) // fails like Write
+	if _, err := l.conn.Write(b.message); err != nil {
+		l.conn.Close() // acks ends the link
+	}
+	_ = l.conn.SetWriteDeadline(time.Time{})
+}
+
 func (l *link) push(b *batch) {
-	if len(b.frames) == 0 || l.gone {
+	if len(b.message) == 0 || l.gone {
 		return
 	}
 	b.users++
 	if l.queue = append(l.queue, b); l.queued > 2*maxQueued { // it does not count, or is late
 		l.end()
 	}
-	l.queued += len(b.frames)
+	l.queued += len(b.message)
 }
 
 func (l *link) end() {
@@ -396,7 +443,11 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 	acks := make(chan error, 1)
 	go func() { acks <- p.acks(node, l) }()
 	defer func() { c.Close(); <-acks }()
-	send := func(frames []byte, last uint64) error { return p.send(l, frames) }
+	send := func(frames []byte, last uint64) error {
+		message := encodeRecords(frames)
+		defer buffer.Free(message)
+		return p.send(l, message)
+	}
 	for { // until little is missing
 		to := max(at, p.complete())
 		if err := v.ReadLog(at, to, send); err != nil {
@@ -439,7 +490,7 @@ func (p *Primary) leave(node string, l *link) {
 	l.end()
 	delete(p.links, node)
 	p.lost[node] = true
-	p.change.Broadcast()
+	p.changed()
 }
 
 // acks reads the answers of a copy.
@@ -456,7 +507,9 @@ func (p *Primary) acks(node string, l *link) error {
 		} else {
 			l.end()
 		}
-		p.change.Broadcast()
+		if p.change.Broadcast(); l.gone || !p.counted[node] {
+			p.work.Broadcast()
+		}
 		p.mu.Unlock()
 		if err != nil {
 			return err
@@ -469,7 +522,9 @@ func (p *Primary) sendNew(ctx context.Context, node string, l *link) error {
 	for {
 		p.mu.Lock()
 		for len(l.queue) == 0 && !l.gone && !l.ask && (p.counted[node] || l.acked < p.last.last) {
-			p.change.Wait()
+			l.idle = true
+			p.work.Wait()
+			l.idle = false
 		}
 		if l.gone {
 			p.mu.Unlock()
@@ -479,21 +534,22 @@ func (p *Primary) sendNew(ctx context.Context, node string, l *link) error {
 		l.queue, l.ask = nil, false
 		p.mu.Unlock()
 		if ask && len(queue) == 0 {
-			queue = []*batch{{users: 1}}
-		}
-		if len(queue) == 0 {
+			if err := p.send(l, encodeRecords()); err != nil {
+				return err
+			}
+		} else if len(queue) == 0 {
 			if err := p.count(ctx, node, l); err != nil {
 				return err
 			}
 		}
 		for _, b := range queue {
-			if err := p.send(l, b.frames); err != nil {
+			if err := p.send(l, b.message); err != nil {
 				return err
 			}
 			p.mu.Lock()
-			l.queued -= len(b.frames)
+			l.queued -= len(b.message)
 			b.release()
-			p.change.Broadcast()
+			p.changed()
 			p.mu.Unlock()
 		}
 	}
@@ -519,13 +575,12 @@ func (p *Primary) count(ctx context.Context, node string, l *link) error {
 	return nil
 }
 
-// send sends records, or without any a message that is only answered.
-func (p *Primary) send(l *link, frames []byte) error {
+// send sends a message that the copy answers.
+func (p *Primary) send(l *link, message []byte) error {
 	p.mu.Lock()
 	l.sent = append(l.sent, time.Now())
 	p.mu.Unlock()
-	head := binary.BigEndian.AppendUint64([]byte{recordsMessage}, uint64(len(frames)))
-	_, err := (&net.Buffers{head, frames}).WriteTo(l.conn)
+	_, err := l.conn.Write(message)
 	return err
 }
 

@@ -40,10 +40,23 @@ const (
 	endMessage     = 'e'
 	recordsMessage = 'r'
 
-	maxName     = 100
-	maxRecords  = 256 << 20 // bytes in a message: what all clients can write at once
-	applyBeside = 256 << 10 // bytes of records from which on it is worth waking another thread
+	maxName    = 100
+	maxRecords = 256 << 20 // bytes in a message: what all clients can write at once
+	besideSize = 256 << 10 // bytes of records from which on it is worth waking another thread
 )
+
+// encodeRecords returns a recordsMessage, which the caller may give to buffer.Free. One without frames is only answered.
+func encodeRecords(frames ...[]byte) []byte {
+	n := 0
+	for _, part := range frames {
+		n += len(part)
+	}
+	message := binary.BigEndian.AppendUint64(append(buffer.Get(1 + 8 + n)[:0], recordsMessage), uint64(n))
+	for _, part := range frames {
+		message = append(message, part...)
+	}
+	return message
+}
 
 // volumeFile names the file beside the store, which has the identity of all file handles.
 const volumeFile = "volume.json"
@@ -334,7 +347,7 @@ func (y *Copy) receiveRecords(r io.Reader, w io.Writer) error {
 		return err
 	}
 	err = errors.Join(y.answer(w, last), y.applied())
-	if n < applyBeside {
+	if n < besideSize {
 		return errors.Join(err, apply())
 	}
 	done := make(chan error, 1)

@@ -22,11 +22,12 @@ type Batch struct {
 	Sync               bool // a request waits for durability
 }
 
-// Shipper sends batches to the replicas, in order, before anything in them is acknowledged. Ship
-// returns nil when every in-sync replica has stored the batch durably, or when a smaller in-sync
-// set has been recorded. An error stops the volume. Frames must not be kept or modified.
+// Shipper sends batches to the replicas, in order, before anything in them is acknowledged.
 type Shipper interface {
-	Ship(b Batch) error
+	// Ship begins to send a batch, whose frames it must not keep or modify. The volume writes its own log, and then calls
+	// wait. That returns nil when every in-sync replica has stored the batch durably, or when a smaller in-sync set has
+	// been recorded. An error stops the volume.
+	Ship(b Batch) (wait func() error)
 	// Copied reports whether there is an in-sync replica, which could take the primary's place.
 	Copied() bool
 }
@@ -225,11 +226,9 @@ func (w *wal) lead(sync bool) {
 }
 
 func (w *wal) commit(b Batch) error {
-	shipped := make(chan error, 1)
+	shipped := func() error { return nil }
 	if w.ship != nil {
-		go func() { shipped <- w.ship.Ship(b) }()
-	} else {
-		shipped <- nil
+		shipped = w.ship.Ship(b)
 	}
 	now := time.Now()
 	w.writing.Store(&now)
@@ -238,7 +237,7 @@ func (w *wal) commit(b Batch) error {
 		err = w.f.Sync()
 	}
 	w.writing.Store(nil)
-	return errors.Join(err, <-shipped)
+	return errors.Join(err, shipped())
 }
 
 // rotate syncs and closes the segment and starts a new one. Records up to the returned LSN are in

@@ -89,8 +89,8 @@ func TestQuotaLimitsFiles(t *testing.T) {
 // copied is a primary's shipper that has copies, or none.
 type copied bool
 
-func (copied) Ship(Batch) error { return nil }
-func (c copied) Copied() bool   { return bool(c) }
+func (copied) Ship(Batch) func() error { return func() error { return nil } }
+func (c copied) Copied() bool          { return bool(c) }
 
 // If others have filled the disk, a copy takes over. Only without one does the app get an error.
 func TestPrimaryLeavesAFullDisk(t *testing.T) {
