@@ -210,6 +210,7 @@ func (c *Client) exchange(by Caller, o *ops) ([]byte, error) {
 		}
 		rep, err := receive(by, ch, c.ctx.Done()) // neither if the connection broke
 		if rep != nil {
+			o.reply = rep
 			return rep, nil
 		}
 		if err != nil {

@@ -3,6 +3,7 @@ package client
 import (
 	"slices"
 
+	"appliance/nfs/buffer"
 	"appliance/nfs/proto"
 )
 
@@ -30,7 +31,9 @@ func (f *File) readOnce(by Caller, s *openState, off uint64, buf []byte) (n int,
 	// buf belongs to the caller, which may have returned when the reply to an interrupted request
 	// arrives.
 	var data []byte
+	var sent *ops
 	err = f.c.doOpen(by, f, s, request{func(o *ops) {
+		sent = o
 		o.putfh(s.fh)
 		o.op(proto.OpRead)
 		s.sid.Encode(&o.e)
@@ -50,6 +53,7 @@ func (f *File) readOnce(by Caller, s *openState, off uint64, buf []byte) (n int,
 	if err != nil {
 		return 0, false, err
 	}
+	defer buffer.Free(sent.reply)
 	return copy(buf, data), eof, nil
 }
 

@@ -21,6 +21,8 @@ type ops struct {
 
 	inserts []insert
 	parts   net.Buffers // e with the inserted data; nil without any
+
+	reply []byte // the last one; who has copied its data may give it to buffer.Free
 }
 
 type insert struct {

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"syscall"
 
+	"appliance/nfs/buffer"
 	"appliance/nfs/proto"
 	"appliance/nfs/store"
 )
@@ -274,7 +275,9 @@ func (d *delegation) read(by Caller, f *File, off uint64, buf []byte) (n int, er
 	}
 	d.mu.Unlock()
 	for n < len(buf) {
+		var sent *ops
 		r, err := d.request(by, proto.ProcRead, func(o *ops) {
+			sent = o
 			o.e.U64(f.fileid)
 			o.e.U64(off + uint64(n))
 			o.e.U32(uint32(min(len(buf)-n, proto.MaxIO)))
@@ -284,7 +287,7 @@ func (d *delegation) read(by Caller, f *File, off uint64, buf []byte) (n int, er
 			return 0, err
 		}
 		got := copy(buf[n:], r.Opaque(proto.MaxIO))
-		if got == 0 {
+		if buffer.Free(sent.reply); got == 0 {
 			break
 		}
 		n += got

@@ -172,9 +172,7 @@ func (s Spec) dial(ctx context.Context) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if u, ok := c.(*net.UnixConn); ok {
-		makeRoom(u)
-	}
+	rpc.MakeRoom(c)
 	if d, ok := ctx.Deadline(); ok {
 		c.SetDeadline(d)
 	}
@@ -188,12 +186,4 @@ func (s Spec) dial(ctx context.Context) (net.Conn, error) {
 	}
 	c.SetDeadline(time.Time{})
 	return c, nil
-}
-
-// makeRoom lets a connection take the largest request at once, whatever net.core.wmem_max is. Otherwise both ends wake
-// each other five times for it, which only takes longer.
-func makeRoom(c *net.UnixConn) {
-	if raw, err := c.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, rpc.MaxRecord) })
-	}
 }

@@ -76,9 +76,24 @@ func mountFUSE(fs *fileSystem, target string, o *fuse.MountOptions) (*device, er
 		return nil, err
 	}
 	fs.kernel = d
+	init := make([]byte, proto.MaxIO+headers)
+	n, err := d.read(init)
+	if err != nil {
+		return nil, err
+	}
+	d.answer(init[:n])
+	readAhead(target)
 	d.idle.Add(1)
 	d.running.Go(d.serve)
 	return d, nil
+}
+
+// readAhead has the kernel read large files with requests of the largest size instead of 128 KiB. The reply to FUSE_INIT can
+// only lower that, and would undo it.
+func readAhead(target string) {
+	if m := mountAt(target); m != nil { // reads are only slower if this fails
+		_ = os.WriteFile(fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", m.Major, m.Minor), fmt.Append(nil, proto.MaxIO>>10), 0)
+	}
 }
 
 // serve answers requests. There is always another goroutine that waits for one.

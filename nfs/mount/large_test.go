@@ -2,12 +2,17 @@ package mount
 
 import (
 	"bytes"
+	"fmt"
+	"io"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 
 	"appliance/nfs/store"
+
+	"golang.org/x/sys/unix"
 )
 
 // The memory of large writes is used again at each step of their way. All copies get the right data nevertheless, whether
@@ -58,4 +63,42 @@ func TestLargeWritesReachAllCopies(t *testing.T) {
 			t.Errorf("%s has other data: %v", node, err)
 		}
 	}
+}
+
+// So is that of large replies, while other reads are on their way.
+func TestLargeReadsAtTheSameTime(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	d := v.mount(1)
+	files := make([][]byte, 4)
+	for i := range files {
+		files[i] = make([]byte, 6<<20+i)
+		rand.NewChaCha8([32]byte{byte(i)}).Read(files[i])
+		must(t, os.WriteFile(fmt.Sprint(d, "/", i), files[i], 0o644))
+	}
+	readAll := func(how string) {
+		var readers sync.WaitGroup
+		for i, want := range files {
+			f, err := os.Open(fmt.Sprint(d, "/", i))
+			must(t, err)
+			defer f.Close()
+			must(t, unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED))
+			readers.Go(func() {
+				got := make([]byte, len(want))
+				if _, err := io.ReadFull(f, got); err != nil || !bytes.Equal(got, want) {
+					t.Errorf("%s: file %d has other data: %v", how, i, err)
+				}
+			})
+		}
+		readers.Wait()
+	}
+	if !kernelClient {
+		v.alone(1)
+		m := mountAt(d)
+		wantContent(t, fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", m.Major, m.Minor), "1024\n")
+	}
+	readAll("alone")
+	_, err := os.Stat(v.mount(2) + "/0")
+	must(t, err)
+	readAll("with another host")
 }

@@ -7,9 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 
 	"appliance/nfs/buffer"
 	"appliance/nfs/xdr"
+
+	"golang.org/x/sys/unix"
 )
 
 // Program and version numbers of NFSv4.
@@ -199,4 +202,16 @@ func DecodeReply(d *xdr.Decoder) (xid uint32, err error) {
 		return xid, fmt.Errorf("rpc: call not accepted, state %d", st)
 	}
 	return xid, d.Err()
+}
+
+// MakeRoom lets a unix socket take the largest record at once, whatever net.core.wmem_max is. Otherwise both ends wake
+// each other five times for it, which only takes longer. It does nothing to other connections, or without CAP_NET_ADMIN.
+func MakeRoom(c net.Conn) {
+	u, ok := c.(*net.UnixConn)
+	if !ok {
+		return
+	}
+	if raw, err := u.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, MaxRecord) })
+	}
 }

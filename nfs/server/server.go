@@ -26,6 +26,7 @@ import (
 	"appliance/nfs/rpc"
 	"appliance/nfs/store"
 	"appliance/raft/durable"
+	"appliance/raft/rawio"
 )
 
 // Errors of the volume API. Each is wrapped with the volume's name.
@@ -335,6 +336,14 @@ func (s *Server) Serve(ctx context.Context, c net.Conn, peer string) error {
 	if err != nil {
 		return err
 	}
+	return s.Accept(ctx, c, peer, volume)
+}
+
+// Accept is Serve for a connection whose hello line has been read.
+func (s *Server) Accept(ctx context.Context, c net.Conn, peer, volume string) error {
+	defer c.Close()
+	rpc.MakeRoom(c)
+	c = rawio.NewConn(c)
 	x, err := s.admit(c, peer, volume)
 	if err != nil {
 		return errors.Join(err, rpc.WriteHelloReply(c, err))

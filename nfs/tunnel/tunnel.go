@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"appliance/nfs/rpc"
+	"appliance/raft/rawio"
 )
 
 const (
@@ -19,13 +20,21 @@ const (
 	dialTimeout  = 10 * time.Second
 	// maxConns limits the connections of one listener: one per mount, and reserve for reconnects.
 	maxConns = 1024
+	// spliceSize is how many bytes are forwarded at a time, at most.
+	spliceSize = 256 << 10
 )
+
+// ErrLocal is returned by Dial for a volume that this process serves.
+var ErrLocal = errors.New("the volume is served by this process")
 
 // Tunnel forwards connections. Dial connects to the node that currently serves a volume, over the
 // cluster's mTLS (ALPN appliance/nfs). It returns a connection without any data sent.
 type Tunnel struct {
 	Dial func(ctx context.Context, volume string) (net.Conn, error)
-	Log  *slog.Logger
+	// Local serves a connection after Dial has returned ErrLocal, from the reply to its hello line on, until it ends or
+	// ctx is done.
+	Local func(ctx context.Context, c net.Conn, volume string)
+	Log   *slog.Logger
 }
 
 // Serve forwards connections that start with a hello line, such as those of FUSE clients, until ctx
@@ -37,12 +46,13 @@ func (t *Tunnel) Serve(ctx context.Context, l net.Listener) error {
 		if err != nil {
 			return
 		}
-		up, err := t.dial(ctx, volume)
-		if err != nil {
-			return // without a refusal: the client retries
-		}
 		c.SetDeadline(time.Time{})
-		splice(ctx, c, up) // includes the server's reply to the hello line
+		switch up, err := t.dial(ctx, volume); { // other errors get no refusal: the client retries
+		case errors.Is(err, ErrLocal):
+			t.Local(ctx, c, volume)
+		case err == nil:
+			splice(ctx, c, up) // includes the server's reply to the hello line
+		}
 	})
 }
 
@@ -101,11 +111,17 @@ func splice(ctx context.Context, a, b net.Conn) {
 	defer stop()
 	done := make(chan struct{})
 	go func() {
-		io.Copy(a, b)
+		forward(a, b)
 		end()
 		close(done)
 	}()
-	io.Copy(b, a)
+	forward(b, a)
 	end()
 	<-done
+}
+
+// forward copies until either connection ends.
+func forward(to, from net.Conn) {
+	rpc.MakeRoom(to)
+	_, _ = io.CopyBuffer(rawio.NewConn(to), rawio.NewConn(from), make([]byte, spliceSize))
 }

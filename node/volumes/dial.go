@@ -6,6 +6,7 @@ import (
 	"net"
 	"time"
 
+	"appliance/nfs/tunnel"
 	"appliance/raft/model"
 	"appliance/raft/state"
 	"appliance/raft/wire"
@@ -26,13 +27,16 @@ func (c *primaryConn) Close() error {
 const redialEvery = 250 * time.Millisecond
 
 // dial connects to the volume's primary. If that fails it goes on until ctx ends, and at once when there is another
-// primary: a client that is turned away would come back later each time.
+// primary: a client that is turned away would come back later each time. If it is this node, the error is tunnel.ErrLocal.
 func (v *Service) dial(ctx context.Context, identity string) (net.Conn, error) {
 	for {
 		snap := v.Store.Snapshot()
 		vol := identified(snap, identity)
 		if vol == nil {
 			return nil, fmt.Errorf("volume %s does not exist", identity)
+		}
+		if vol.Primary == v.Node.ID && !v.leaving.Load() { // else the next process of this node may serve it
+			return nil, tunnel.ErrLocal
 		}
 		c, err := v.dialPrimary(ctx, snap, vol)
 		if err == nil || ctx.Err() != nil {
@@ -50,14 +54,7 @@ func (v *Service) dialPrimary(ctx context.Context, snap *state.Snapshot, vol *mo
 	if n == nil {
 		return nil, fmt.Errorf("volume %s: the node that serves it was removed", identity)
 	}
-	served, stop := context.WithCancel(context.Background())
-	go func() { // ends with the connection
-		defer stop()
-		for now := vol; now != nil && now.Primary == n.ID && snap.Wait(served, state.Volumes.Name) == nil; {
-			snap = v.Store.Snapshot()
-			now = identified(snap, identity)
-		}
-	}()
+	served, stop := v.whileServed(context.Background(), identity, n.ID)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(served, cancel)()
@@ -68,4 +65,28 @@ func (v *Service) dialPrimary(ctx context.Context, snap *state.Snapshot, vol *mo
 	}
 	context.AfterFunc(served, func() { c.Close() })
 	return &primaryConn{Conn: c, left: stop}, nil
+}
+
+// serveLocal serves a mount of this node, without TLS and the network in between.
+func (v *Service) serveLocal(ctx context.Context, c net.Conn, identity string) {
+	served, stop := v.whileServed(ctx, identity, v.Node.ID)
+	defer stop()
+	if err := v.server.Accept(served, c, v.Node.ID, identity); err != nil { // an error ends only this connection
+		v.Log.Debug("volume connection ended", "peer", v.Node.Name, "err", err)
+	}
+}
+
+// whileServed returns a context that ends when a node is not the volume's primary. The caller must call stop.
+func (v *Service) whileServed(ctx context.Context, identity, node string) (served context.Context, stop context.CancelFunc) {
+	served, stop = context.WithCancel(ctx)
+	go func() {
+		defer stop()
+		for {
+			snap := v.Store.Snapshot()
+			if vol := identified(snap, identity); vol == nil || vol.Primary != node || snap.Wait(served, state.Volumes.Name) != nil {
+				return
+			}
+		}
+	}()
+	return served, stop
 }

@@ -2,9 +2,16 @@ package volumes
 
 import (
 	"context"
+	"errors"
+	"io"
+	"net"
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
+	"appliance/nfs/rpc"
+	"appliance/nfs/tunnel"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
@@ -20,7 +27,7 @@ func TestMountWaitsForTheNextPrimary(t *testing.T) {
 	for name, addr := range map[string]string{"killed": closed.Addr().String(), "frozen": silent.Addr().String(), "removed": ""} {
 		t.Run(name, func(t *testing.T) {
 			c := commandtest.New()
-			next := masters(t, c, "mm1")["mm1"]
+			agent := masters(t, c, "mm1", "mm3")["mm3"] // it has no copy
 			if addr != "" {
 				c.Must(&command.RegisterNode{Node: model.Node{ID: "lost", Name: "mm2", Role: model.RoleMaster, Status: model.NodeReady, Level: command.Speaks, Addr: addr}})
 			}
@@ -30,7 +37,7 @@ func TestMountWaitsForTheNextPrimary(t *testing.T) {
 
 			ctx, cancel := context.WithTimeout(t.Context(), 2*redialEvery)
 			defer cancel()
-			if _, err := next.dial(ctx, vol.Identity()); err == nil || ctx.Err() == nil {
+			if _, err := agent.dial(ctx, vol.Identity()); err == nil || ctx.Err() == nil {
 				t.Fatalf("without a primary: %v, before its time was over: %t", err, ctx.Err() == nil)
 			}
 
@@ -38,7 +45,7 @@ func TestMountWaitsForTheNextPrimary(t *testing.T) {
 			defer stop()
 			dialed := make(chan error, 1)
 			go func() {
-				conn, err := next.dial(long, vol.Identity())
+				conn, err := agent.dial(long, vol.Identity())
 				if err == nil {
 					conn.Close()
 				}
@@ -51,4 +58,48 @@ func TestMountWaitsForTheNextPrimary(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A mount on the volume's primary needs no network, gets no more access than others, and goes to the next primary.
+func TestMountOnThePrimary(t *testing.T) {
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	here, both := all["mm1"], []string{"id-mm1", "id-mm2"}
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: both[:1], Members: both}})
+	vol := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "data") }
+	eventually(t, "both have the volume", func() bool { return len(vol().InSync) == 2 })
+	if _, err := here.dial(t.Context(), vol().Identity()); err != tunnel.ErrLocal {
+		t.Fatalf("dial: %v", err)
+	}
+	var err error
+	if here.listener, err = net.Listen("unix", here.socket()); err != nil {
+		t.Fatal(err)
+	}
+	var serving errgroup.Group
+	serving.Go(func() error { return here.ServeMounts(t.Context()) })
+	t.Cleanup(func() { _ = serving.Wait() })
+	mount := func() (net.Conn, error) {
+		conn, err := net.Dial("unix", here.socket())
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { conn.Close() })
+		conn.SetDeadline(time.Now().Add(30 * time.Second))
+		return conn, errors.Join(rpc.WriteHello(conn, vol().Identity()), rpc.ReadHelloReply(conn))
+	}
+
+	if _, err := mount(); !errors.Is(err, rpc.ErrFenced) {
+		t.Errorf("without a task: %v", err)
+	}
+	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}})
+	c.Run("db.1", "/test/db", "mm1")
+	conn, err := mount()
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Must(&command.MoveVolume{Name: "data", Epoch: vol().Epoch, Primary: "id-mm2", InSync: both[1:], Members: both})
+	if _, err := conn.Read(make([]byte, 1)); err != io.EOF {
+		t.Errorf("after the move: %v", err)
+	}
+	eventually(t, "the next primary takes the mount", func() bool { _, err := mount(); return err == nil })
 }

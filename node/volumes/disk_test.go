@@ -50,7 +50,7 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		server.Handle(wire.Copies, v.ServeCopy)
 		server.Handle(wire.NFS, v.Serve)
 		server.HandleHTTP(rpc)
-		c.Must(&command.RegisterNode{Node: model.Node{ID: v.Node.ID, Name: name, Role: model.RoleMaster, Status: model.NodeReady, Level: command.Speaks, Addr: wiretest.Serve(t, server)}})
+		c.Must(&command.RegisterNode{Node: model.Node{ID: v.Node.ID, Name: name, Role: model.RoleMaster, Apps: true, Status: model.NodeReady, Level: command.Speaks, Addr: wiretest.Serve(t, server)}})
 		out[name] = master{v, dir}
 	}
 	for _, v := range out {

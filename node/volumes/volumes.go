@@ -119,7 +119,7 @@ func (v *Service) Serve(c net.Conn, p wire.Peer) {
 
 // ServeMounts connects this node's mounts to the masters that serve them, until ctx ends.
 func (v *Service) ServeMounts(ctx context.Context) error {
-	return (&tunnel.Tunnel{Dial: v.dial, Log: v.Log}).Serve(ctx, v.listener)
+	return (&tunnel.Tunnel{Dial: v.dial, Local: v.serveLocal, Log: v.Log}).Serve(ctx, v.listener)
 }
 
 // Run runs the background work until ctx ends.
