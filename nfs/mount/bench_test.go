@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // rss returns the FUSE client's resident memory in KiB.
@@ -190,14 +192,30 @@ var measures = []measure{
 			return errors.Join(err, f.Sync())
 		})
 	}},
-	{"read", func(b *testing.B, dir string) float64 {
-		f := create(b, dir)
-		defer f.Close()
+	{"read", func(b *testing.B, dir string) float64 { // of several files, since it matters where their pages are in memory
 		buf := make([]byte, 8<<20)
-		if _, err := f.Write(buf); err != nil {
-			b.Fatal(err)
+		var files []*os.File
+		for range 8 {
+			files = append(files, createWith(b, dir, buf))
 		}
-		return rate(b, func() error { _, err := f.ReadAt(buf, 0); return err })
+		var sum float64
+		for _, f := range files {
+			sum += rateFor(b, measureTime/time.Duration(len(files)), func() error { _, err := f.ReadAt(buf, 0); return err })
+			f.Close()
+		}
+		return sum / float64(len(files))
+	}},
+	{"uncached-read", func(b *testing.B, dir string) float64 { // a directory reads its disk, a volume the cache of its server
+		f := createWith(b, dir, make([]byte, 32<<20))
+		defer f.Close()
+		buf := make([]byte, 1<<20)
+		return rate(b, func() error {
+			err := unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+			for off := int64(0); off < 32<<20 && err == nil; off += int64(len(buf)) {
+				_, err = f.ReadAt(buf, off)
+			}
+			return err
+		})
 	}},
 	{"SQLite", func(b *testing.B, dir string) float64 {
 		dir, err := os.MkdirTemp(dir, "db")
@@ -262,9 +280,12 @@ func program(name, prepare, run string) measure {
 	}}
 }
 
+const measureTime = 2 * time.Second
+
 // rate returns how often per second something can be done.
-func rate(b *testing.B, do func() error) float64 {
-	const lasts = 2 * time.Second
+func rate(b *testing.B, do func() error) float64 { return rateFor(b, measureTime, do) }
+
+func rateFor(b *testing.B, lasts time.Duration, do func() error) float64 {
 	n, began := 0, time.Now()
 	for ; time.Since(began) < lasts; n++ {
 		if err := do(); err != nil {
@@ -338,6 +359,15 @@ func create(b *testing.B, dir string) *os.File {
 	f, err := os.CreateTemp(dir, "f")
 	if err != nil {
 		b.Fatal(err)
+	}
+	return f
+}
+
+// createWith returns a file whose data is durable, so that nothing is written while it is read.
+func createWith(b *testing.B, dir string, data []byte) *os.File {
+	f := create(b, dir)
+	if _, err := f.Write(data); err != nil || f.Sync() != nil {
+		b.Fatal("cannot write a file:", err)
 	}
 	return f
 }

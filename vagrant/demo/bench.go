@@ -80,6 +80,7 @@ const (
 	rowRest    = "rest"
 	rowCatalog = "catalog"
 	rowNames   = "names"
+	rowVolume  = "volume"
 	rowDeploy  = "deploy"
 	rowLeader  = "leader"
 	rowVIP     = "vip"
@@ -88,7 +89,7 @@ const (
 )
 
 // Rows are the groups of rows that RunBench can measure alone.
-var Rows = []string{rowSize, rowMemory, rowRestore, rowKV, rowWatch, rowDNS, rowRest, rowCatalog, rowNames, rowDeploy, rowLeader, rowVIP, rowAgents, rowGrowth}
+var Rows = []string{rowSize, rowMemory, rowRestore, rowKV, rowWatch, rowDNS, rowRest, rowCatalog, rowNames, rowVolume, rowDeploy, rowLeader, rowVIP, rowAgents, rowGrowth}
 
 type measurement struct {
 	row  string
@@ -107,6 +108,7 @@ func (b *Bench) measurements() []measurement {
 		{rowDNS, "DNS answers", false, b.dns},
 		{rowCatalog, "catalog changes", false, b.catalog},
 		{rowNames, "connections by name", true, b.names},
+		{rowVolume, "a volume", true, b.volume},
 		{rowDeploy, "rolling deployments under load", true, b.deployments},
 		{rowLeader, "leader losses", true, b.leaders},
 		{rowVIP, "VIP handovers", true, b.vips},
