@@ -11,7 +11,7 @@ import (
 // MaxAligned is the most that an Aligned has, in bytes: one huge page.
 const MaxAligned = 2 << 20
 
-// Aligned is memory for direct I/O (O_DIRECT in open(2)). From Large on it is a huge page if the kernel has one: a
+// Aligned is memory for direct I/O (O_DIRECT in open(2)). Above Large it is a huge page if the kernel has one: a
 // virtual disk takes each physically contiguous piece by itself, and needs five times as long for pieces of 4 KiB.
 type Aligned struct {
 	B    []byte // begins at a page; valid until Free

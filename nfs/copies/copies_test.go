@@ -206,7 +206,7 @@ func TestTwoPrimariesNeverAnswerAtOnce(t *testing.T) {
 	confirm := func(p *Primary) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
-		return errors.Join(p.Confirm(ctx), ctx.Err())
+		return p.Confirm(ctx)
 	}
 	if err := confirm(old); err != nil {
 		t.Fatal(err)

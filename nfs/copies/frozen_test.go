@@ -72,3 +72,25 @@ func TestCopyThatTakesNothing(t *testing.T) {
 		c.mu.Unlock()
 	}
 }
+
+// The connection of a mount on the primary ends when another master has the volume. That confirms none of its requests.
+func TestEndOfARequestConfirmsNothing(t *testing.T) {
+	c := newCluster(t)
+	v, file, err := c.copies["a"].Take()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer v.Close()
+	p, err := Lead(Config{Record: c.record("a"), Late: time.Minute}, v, file, 1, []string{"b"}, time.Time{}) // b is silent
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	for range 20 { // it ends while the first one waits
+		if p.Confirm(ctx) == nil {
+			t.Fatal("confirmed")
+		}
+	}
+}

@@ -2,6 +2,7 @@ package copies
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -30,7 +31,7 @@ const (
 	leaseTime = 1500 * time.Millisecond
 	// maxQueued limits what waits for a slow copy, in bytes.
 	maxQueued = 32 << 20
-	// atOnce is the most bytes that the empty buffer of a socket certainly takes.
+	// atOnce is the most bytes that the empty buffer of a socket takes, unless the kernel is short of memory.
 	atOnce = 32 << 10
 	// nearly is how many records a copy may lack when it begins to get the new ones.
 	nearly     = 1000
@@ -182,6 +183,7 @@ func (p *Primary) Want(nodes []string) {
 // Ship implements store.Shipper.
 func (p *Primary) Ship(b store.Batch) (wait func() error) {
 	var beside sync.WaitGroup
+	began := time.Now()
 	if b.Bytes < besideSize {
 		p.distribute(b)
 	} else {
@@ -191,7 +193,7 @@ func (p *Primary) Ship(b store.Batch) (wait func() error) {
 		beside.Wait()
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		return p.await(func(node string) bool {
+		return p.await(began, func(node string) bool {
 			l := p.links[node]
 			return l != nil && !l.gone && (l.acked >= b.Last || !b.Sync && l.queued < maxQueued)
 		})
@@ -215,7 +217,7 @@ func (p *Primary) distribute(b store.Batch) {
 	}
 	p.mu.Unlock()
 	for _, l := range now {
-		l.sendAtOnce(next, p.Late)
+		p.sendAtOnce(l, next)
 	}
 }
 
@@ -226,7 +228,8 @@ func (p *Primary) Copied() bool {
 	return len(p.recorded) > 0
 }
 
-// Confirm returns when it is certain that no other node has served the volume before the call.
+// Confirm returns when it is certain that no other node has served the volume before the call, or with an error, as
+// when ctx ends.
 func (p *Primary) Confirm(ctx context.Context) error {
 	if err := sleep.For(ctx, time.Until(p.after)); err != nil {
 		return err
@@ -234,7 +237,7 @@ func (p *Primary) Confirm(ctx context.Context) error {
 	defer context.AfterFunc(ctx, p.wake)()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.await(func(node string) bool {
+	err := p.await(time.Now(), func(node string) bool {
 		age := time.Since(p.heard[node])
 		if l := p.links[node]; l != nil && age > leaseTime/2 && len(l.sent) == 0 && !l.ask {
 			l.ask = true
@@ -242,17 +245,18 @@ func (p *Primary) Confirm(ctx context.Context) error {
 		}
 		return age < leaseTime || ctx.Err() != nil
 	})
+	return cmp.Or(err, ctx.Err())
 }
 
 // await returns when ok is true for all copies that count. Others do not count any more if they are lost or
-// late. Called with mu held, as is ok.
-func (p *Primary) await(ok func(node string) bool) error {
+// late for what was sent at a time. Called with mu held, as is ok.
+func (p *Primary) await(sent time.Time, ok func(node string) bool) error {
 	if len(p.without(ok)) == 0 {
 		return nil
 	}
 	lost := func(node string) bool { return p.lost[node] }
-	deadline := time.Now().Add(p.Late)
-	late := time.AfterFunc(p.Late, p.wake)
+	deadline := sent.Add(p.Late)
+	late := time.AfterFunc(time.Until(deadline), p.wake)
 	defer late.Stop()
 	for {
 		missing, patient := p.without(ok), time.Now().Before(deadline)
@@ -370,12 +374,16 @@ func (l *link) takesAtOnce(b *batch) bool {
 }
 
 // sendAtOnce saves the time to wake sendNew. The copy begins to write about when the primary does.
-func (l *link) sendAtOnce(b *batch, limit time.Duration) {
-	_ = l.conn.SetWriteDeadline(time.Now().Add(limit)) // fails like Write
-	if _, err := l.conn.Write(b.message); err != nil {
-		l.conn.Close() // acks ends the link
+func (p *Primary) sendAtOnce(l *link, b *batch) {
+	_ = l.conn.SetWriteDeadline(time.Now().Add(p.Late)) // fails like Write
+	_, err := l.conn.Write(b.message)
+	if _ = l.conn.SetWriteDeadline(time.Time{}); err == nil {
+		return
 	}
-	_ = l.conn.SetWriteDeadline(time.Time{})
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	l.gone = true // sendNew closes it
+	p.changed()
 }
 
 func (l *link) push(b *batch) {

@@ -1,5 +1,5 @@
 // Package tunnel is the agent's side of volume traffic: local listeners whose connections are
-// forwarded to the node that serves the volume.
+// forwarded to the node that serves the volume, or given to its server if that is in this process.
 package tunnel
 
 import (

@@ -33,6 +33,9 @@ func (c *bulkConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
+// Close sends no alert: that could wait 5 s for a peer that does not read, and the messages have their own lengths.
+func (c *bulkConn) Close() error { return c.below.Close() }
+
 const (
 	maxPlaintext = 16 << 10 // bytes in a record (RFC 8446 section 5.1)
 	gatherSize   = 256 << 10

@@ -3,8 +3,10 @@ package wire_test
 import (
 	"bytes"
 	"crypto/rand"
+	"errors"
 	"io"
 	"net"
+	"os"
 	"testing"
 	"time"
 
@@ -58,25 +60,19 @@ func TestWritesOfAllSizesArriveAtOnce(t *testing.T) {
 	}
 }
 
-// A primary closes the connection to a frozen copy while it holds its lock. crypto/tls would wait 5 s to send its alert
-// if the write did not seem to be in progress.
-func TestCloseEndsAWriteThatNobodyReads(t *testing.T) {
-	reading := make(chan struct{})
-	conn := dialHandler(t, wire.Copies, func(conn net.Conn, _ wire.Peer) {
-		conn.Read(make([]byte, 1))
-		close(reading)
-		<-t.Context().Done()
-	})
-	written := make(chan error, 1)
-	go func() {
-		_, err := conn.Write(make([]byte, 64<<20))
-		written <- err
-	}()
-	<-reading
-	if err := conn.Close(); err != nil {
-		t.Errorf("Close: %v", err)
+// A primary closes the connection to a frozen copy while it holds its lock. crypto/tls would wait 5 s to send its alert, and
+// then fail.
+func TestCloseDoesNotWaitForThePeer(t *testing.T) {
+	conn := dialHandler(t, wire.Copies, func(net.Conn, wire.Peer) { <-t.Context().Done() })
+	var err error
+	for err == nil { // with small writes, so that not even an alert fits
+		conn.SetWriteDeadline(time.Now().Add(500 * time.Millisecond))
+		_, err = conn.Write(make([]byte, 1))
 	}
-	if err := <-written; err == nil {
-		t.Error("the write has succeeded")
+	if !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Fatalf("writes that nobody reads: %v", err)
+	}
+	if err := conn.Close(); err != nil {
+		t.Error(err)
 	}
 }
