@@ -139,8 +139,8 @@ func (d *device) release(b *[]byte) {
 // read returns an error when the file system has been unmounted. If the last request came soon after an answer, it looks for
 // the next one for a moment, since it takes longer to go to sleep and to wake up.
 func (d *device) read(b []byte) (n int, err error) {
-	for d.soon.Load() && time.Since(d.start)-time.Duration(d.answered.Load()) < lookTime {
-		if n, err = d.conn.Try(b); err == nil {
+	if until := d.start.Add(time.Duration(d.answered.Load()) + lookTime); d.soon.Load() && time.Now().Before(until) {
+		if n, err = d.conn.Try(b, until); err == nil {
 			return n, nil
 		}
 	}

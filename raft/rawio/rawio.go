@@ -12,6 +12,7 @@ import (
 	"net"
 	"os"
 	"syscall"
+	"time"
 	"unsafe"
 )
 
@@ -30,10 +31,14 @@ func (f File) Read(b []byte) (n int, err error) {
 	return n, failure(errno)
 }
 
-// Try is Read, but returns EAGAIN instead of waiting.
-func (f File) Try(b []byte) (n int, err error) {
+// Try is Read, but does not sleep: it tries again at once until a time, and then returns EAGAIN.
+func (f File) Try(b []byte, until time.Time) (n int, err error) {
 	var errno syscall.Errno
-	if err := f.Control(func(fd uintptr) { n, errno = call(syscall.SYS_READ, fd, b) }); err != nil {
+	if err := f.Control(func(fd uintptr) { // only once, since it allocates memory
+		for again := true; again; again = errno == syscall.EAGAIN && time.Now().Before(until) {
+			n, errno = call(syscall.SYS_READ, fd, b)
+		}
+	}); err != nil {
 		return 0, err
 	}
 	return n, failure(errno)

@@ -209,3 +209,24 @@ func BenchmarkWakeUp(b *testing.B) {
 	}
 	b.ReportMetric(float64((used()-before).Microseconds())/float64(b.N), "cpu-µs/op")
 }
+
+func TestTryEndsAtItsTimeOrWithData(t *testing.T) {
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	defer w.Close()
+	raw, err := r.SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, b, until := rawio.File{RawConn: raw}, make([]byte, 4), time.Now().Add(5*time.Millisecond)
+	if _, err := f.Try(b, until); err != syscall.EAGAIN || time.Now().Before(until) {
+		t.Errorf("without data: %v, %v before the end", err, time.Until(until))
+	}
+	time.AfterFunc(5*time.Millisecond, func() { w.WriteString("x") })
+	if n, err := f.Try(b, time.Now().Add(time.Minute)); n != 1 || err != nil {
+		t.Errorf("with data: %d bytes, %v", n, err)
+	}
+}
