@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"appliance/vagrant/demo"
+	"appliance/vagrant/lab"
 )
 
 // differs lists the tests of nfs/mount that the kernel's client cannot pass: it caches attributes and data, does
@@ -179,7 +180,11 @@ type hammered struct {
 // hammer has all three agents write to one SQLite database, while one agent restarts and the master of the
 // volume loses power.
 func (t *test) hammer(ctx context.Context) error {
-	binary, err := filepath.Abs("bin/vm/hammer")
+	const binary = "/tmp/hammer" // machines of a lab do not see all directories of the host, such as its /tmp
+	l, err := lab.Open(t.lab(), nil)
+	if err == nil {
+		err = l.Put(ctx, "ms1", "bin/vm/hammer", binary, "755")
+	}
 	if err != nil {
 		return err
 	}
