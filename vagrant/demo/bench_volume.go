@@ -74,14 +74,7 @@ func (b *Bench) volume(ctx context.Context) error {
 		b.info("volume with three copies / directory: "+m.what, "x", v/l,
 			fmt.Sprintf("%.0f and %.0f %s; all machines share one disk and the processors", v, l, m.unit))
 	}
-	if _, err := b.s.run(ctx, "stop", appName, "--env", envProd); err != nil {
-		return err
-	}
-	// Later rows ask which master serves a volume. This one is in use until its task has ended.
-	return await(ctx, stepTime, func(ctx context.Context) error {
-		_, err := b.s.run(ctx, "volumes", "rm", appName+"-"+envProd)
-		return err
-	})
+	return nil
 }
 
 // mountOf returns the host's path of the volume that the only instance of the app uses.
