@@ -12,7 +12,7 @@ import (
 const MaxAligned = 2 << 20
 
 // Aligned is memory for direct I/O (O_DIRECT in open(2)). Above Large it is a huge page if the kernel has one: a
-// virtual disk takes each physically contiguous piece by itself, and needs five times as long for pieces of 4 KiB.
+// virtual disk takes each physically contiguous piece by itself, and needs much longer for pieces of 4 KiB.
 type Aligned struct {
 	B    []byte // begins at a page; valid until Free
 	pool *sync.Pool
@@ -20,7 +20,8 @@ type Aligned struct {
 
 var smallAligned, hugeAligned sync.Pool
 
-// GetAligned returns n bytes with any content, or MaxAligned if that is less. The caller must call Free.
+// GetAligned returns n bytes with any content, or MaxAligned if that is less. The caller must call Free. An error is that
+// of mmap(2).
 func GetAligned(n int) (*Aligned, error) {
 	pool, size := &smallAligned, Large
 	if n > Large {

@@ -287,7 +287,8 @@ func (d *delegation) read(by Caller, f *File, off uint64, buf []byte) (n int, er
 			return 0, err
 		}
 		got := copy(buf[n:], r.Opaque(proto.MaxIO))
-		if buffer.Free(sent.reply); got == 0 {
+		buffer.Free(sent.reply)
+		if got == 0 {
 			break
 		}
 		n += got

@@ -203,20 +203,21 @@ func (p *Primary) Ship(b store.Batch) (wait func() error) {
 // distribute gives a batch to all links.
 func (p *Primary) distribute(b store.Batch) {
 	next := newBatch(b)
-	var now []*link
+	var direct []*link
 	p.mu.Lock()
 	p.last.release()
 	p.last = next
 	for _, l := range p.links {
 		if l.takesAtOnce(next) {
-			l.sent, now = append(l.sent, time.Now()), append(now, l)
+			l.sent = append(l.sent, time.Now())
+			direct = append(direct, l)
 		} else {
 			l.push(next)
 			p.work.Broadcast()
 		}
 	}
 	p.mu.Unlock()
-	for _, l := range now {
+	for _, l := range direct {
 		p.sendAtOnce(l, next)
 	}
 }
@@ -377,7 +378,8 @@ func (l *link) takesAtOnce(b *batch) bool {
 func (p *Primary) sendAtOnce(l *link, b *batch) {
 	_ = l.conn.SetWriteDeadline(time.Now().Add(p.Late)) // fails like Write
 	_, err := l.conn.Write(b.message)
-	if _ = l.conn.SetWriteDeadline(time.Time{}); err == nil {
+	_ = l.conn.SetWriteDeadline(time.Time{})
+	if err == nil {
 		return
 	}
 	p.mu.Lock()
@@ -515,7 +517,8 @@ func (p *Primary) acks(node string, l *link) error {
 		} else {
 			l.end()
 		}
-		if p.change.Broadcast(); l.gone || !p.counted[node] {
+		p.change.Broadcast()
+		if l.gone || !p.counted[node] { // other answers give sendNew nothing to do
 			p.work.Broadcast()
 		}
 		p.mu.Unlock()

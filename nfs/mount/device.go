@@ -76,12 +76,12 @@ func mountFUSE(fs *fileSystem, target string, o *fuse.MountOptions) (*device, er
 		return nil, err
 	}
 	fs.kernel = d
-	init := make([]byte, proto.MaxIO+headers)
-	n, err := d.read(init)
+	first := make([]byte, proto.MaxIO+headers) // FUSE_INIT
+	n, err := d.read(first)
 	if err != nil {
 		return nil, err
 	}
-	d.answer(init[:n])
+	d.answer(first[:n])
 	readAhead(target)
 	d.idle.Add(1)
 	d.running.Go(d.serve)

@@ -24,7 +24,7 @@ type Batch struct {
 
 // Shipper sends batches to the replicas, in order, before anything in them is acknowledged.
 type Shipper interface {
-	// Ship begins to send a batch, whose frames it must not keep or modify. The volume writes its own log, and then calls
+	// Ship begins to send a batch, whose frames it may read until wait returns. The volume writes its own log, and then calls
 	// wait. That returns nil when every in-sync replica has stored the batch durably, or when a smaller in-sync set has
 	// been recorded. An error stops the volume.
 	Ship(b Batch) (wait func() error)

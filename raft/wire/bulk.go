@@ -67,7 +67,8 @@ func (g *gatherer) Write(record []byte) (int, error) {
 	_, err := g.Conn.Write(*g.kept)
 	*g.kept = (*g.kept)[:0]
 	gathered.Put(g.kept)
-	if g.kept = nil; err != nil {
+	g.kept = nil
+	if err != nil {
 		return 0, err
 	}
 	return len(record), nil
