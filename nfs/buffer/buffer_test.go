@@ -2,12 +2,11 @@ package buffer
 
 import (
 	"math/rand/v2"
+	"os"
 	"runtime"
 	"testing"
 	"time"
 	"unsafe"
-
-	"golang.org/x/sys/unix"
 )
 
 func TestBuffersHaveTheirSizeAndLittleMore(t *testing.T) {
@@ -41,14 +40,31 @@ func TestAlignedMemory(t *testing.T) {
 	}
 }
 
+// Whether the address is mapped says nothing: the runtime may have put something else there meanwhile. So the test looks
+// for the content.
 func TestUnusedAlignedMemoryIsUnmapped(t *testing.T) {
+	memory, err := os.Open("/proc/self/mem")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer memory.Close()
 	a, err := GetAligned(MaxAligned)
 	if err != nil {
 		t.Fatal(err)
 	}
-	memory := a.B
+	const mark = "only this buffer begins so"
+	copy(a.B, mark)
+	at := int64(uintptr(unsafe.Pointer(&a.B[0])))
+	mapped := func() bool {
+		b := make([]byte, len(mark))
+		_, err := memory.ReadAt(b, at)
+		return err == nil && string(b) == mark
+	}
+	if !mapped() {
+		t.Fatal("the test does not find the buffer")
+	}
 	a.Free()
-	for end := time.Now().Add(10 * time.Second); unix.Msync(memory, unix.MS_ASYNC) != unix.ENOMEM; runtime.GC() {
+	for end := time.Now().Add(10 * time.Second); mapped(); runtime.GC() {
 		if time.Now().After(end) {
 			t.Fatal("it is still mapped")
 		}
