@@ -28,6 +28,7 @@ type File struct {
 	fh     []byte
 
 	committing chan struct{} // has an element during a COMMIT
+	waiters    lockWaiters
 
 	life  sync.Mutex // held during OPEN and CLOSE
 	users int        // references to the struct; guarded by Client.smu

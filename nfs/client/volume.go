@@ -2,6 +2,7 @@ package client
 
 import (
 	"syscall"
+	"time"
 
 	"appliance/nfs/lockrange"
 	"appliance/nfs/proto"
@@ -187,12 +188,16 @@ func (f *File) Lock(by Caller, owner string, r lockrange.Range) error {
 
 // LockWait acquires a lock and waits until it is free. Any signal interrupts the wait.
 func (f *File) LockWait(by Caller, owner string, r lockrange.Range) error {
+	w := f.waiters.add(r)
+	defer f.waiters.remove(w)
 	for wait := lockPollMin; ; wait = min(2*wait, lockPollMax) {
 		err := f.Lock(by, owner, r)
 		if err != syscall.EAGAIN {
 			return err
 		}
-		if err := f.c.sleep(Caller{C: by.C}, wait); err != nil {
+		poll := time.AfterFunc(wait, w.wake)
+		_, err = receive(Caller{C: by.C}, w.again, f.c.ctx.Done())
+		if poll.Stop(); err != nil {
 			return err
 		}
 	}
@@ -201,6 +206,7 @@ func (f *File) LockWait(by Caller, owner string, r lockrange.Range) error {
 // Unlock releases a range. Data is committed first, because the next holder must see it even if the
 // server restarts meanwhile.
 func (f *File) Unlock(by Caller, owner string, r lockrange.Range) error {
+	defer f.waiters.wake(r)
 	return do0(f.c, by, func(*delegation) error { f.unlockHere(owner, r); return nil },
 		f.inTurn(by, owner, func() error { return f.unlockRange(by, owner, r) }))
 }
@@ -225,6 +231,7 @@ func (f *File) Release(by Caller, owner string) error {
 }
 
 func (f *File) releaseNow(by Caller, owner string) error {
+	defer f.waiters.wake(lockrange.Range{End: ^uint64(0)})
 	return do0(f.c, by, func(d *delegation) error {
 		f.unlockHere(owner, lockrange.Range{End: ^uint64(0)})
 		if err := d.deliver(by, f); err != nil {

@@ -58,6 +58,31 @@ func openFileLocks(t *testing.T, a, b string) {
 	soon(t, "the lock of the other closed file", func() error { return setOFD(fb, unix.F_WRLCK, 0, 1) })
 }
 
+// A lock survives a crash of the server, also while another host asks for it, whose kernel may then report a lost lock.
+func TestKilledServerKeepsLocks(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	a, b := v.mount(1), v.mount(2)
+	for _, kind := range []string{"fcntl", "ofd", "flock"} {
+		must(t, os.Mkdir(a+"/"+kind, 0o777))
+		fa, fb := openBoth(t, a+"/"+kind, b+"/"+kind)
+		must(t, lockAs(kind, fa))
+		v.kill()
+		asked := make(chan error, 1)
+		go func() { asked <- lockAs(kind, fb) }()
+		time.Sleep(100 * time.Millisecond)
+		v.start()
+		wantErr(t, <-asked, syscall.EAGAIN)
+		_, err := fa.WriteString(kind)
+		must(t, errors.Join(err, fa.Sync()))
+		wantErr(t, lockAs(kind, fb), syscall.EAGAIN)
+		must(t, fa.Close())
+		soon(t, kind, func() error { return lockAs(kind, fb) })
+		_, err = fb.WriteString(kind)
+		must(t, errors.Join(err, fb.Sync(), fb.Close()))
+	}
+}
+
 // holdLock is the environment variable with the file that a process of the test locks until it is killed.
 const holdLock = "APPLIANCE_TEST_LOCK"
 

@@ -79,6 +79,12 @@ func opLock(c *compound) proto.Status {
 	}
 	c.x.mu.Lock()
 	defer c.x.mu.Unlock()
+	if _, l, st := c.find(sid); st == proto.OK {
+		if l != nil {
+			owner = l.owner
+		}
+		c.awaitTurn(owner, r)
+	}
 	return c.lock(sid, isNew, owner, r, reclaim)
 }
 
@@ -98,13 +104,12 @@ func (c *compound) lock(sid proto.Stateid, isNew bool, owner string, r lockrange
 	case !reclaim && x.grace():
 		return proto.ErrGrace
 	}
-	if l != nil {
-		owner = l.owner
-	}
+	queue := &x.file(c.cur).queue
 	if h, hr := x.conflict(c.client, owner, c.cur, r); h != nil {
 		if reclaim {
 			return proto.ErrReclaimBad
 		}
+		queue.denied(c.client, r, x.o.Now())
 		return c.denied(h, hr)
 	}
 	if l == nil {
@@ -114,6 +119,7 @@ func (c *compound) lock(sid proto.Stateid, isNew bool, owner string, r lockrange
 		return proto.ErrDelay
 	}
 	l.set.Lock(r)
+	queue.granted(c.client, r)
 	l.seq++
 	c.sid = x.stateid(l.id, l.seq)
 	c.sid.Encode(c.e)
@@ -192,6 +198,9 @@ func opLocku(c *compound) proto.Status {
 		return proto.ErrBadStateid
 	}
 	l.set.Unlock(r)
+	if f := c.x.file(c.cur); !f.holds(func(l *lockState) bool { return l.c == c.client }) {
+		f.queue.finished(c.client, c.x.o.Now())
+	}
 	l.seq++
 	c.sid = c.x.stateid(l.id, l.seq)
 	c.sid.Encode(c.e)

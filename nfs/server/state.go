@@ -74,6 +74,7 @@ type lockState struct {
 type fileState struct {
 	opens []*openState
 	locks []*lockState
+	queue lockQueue
 }
 
 func (x *export) file(ino store.Ino) *fileState {
