@@ -46,8 +46,8 @@ type Instance struct {
 	// and must not block. The node yields to those that serve better.
 	// nil means that it serves.
 	Health func() Health
-	// Gone reports whether the process or the machine of a holder has ended, within a few
-	// tens of milliseconds. It is called when the holder is silent for more than Every. If
+	// Gone reports whether the process or the machine of a holder has ended, within about
+	// 100 ms. It is called when the holder is silent for more than Every. If
 	// the answer is not known, or Gone is nil, only the silence counts.
 	Gone func(ctx context.Context, holder netip.Addr) (gone, known bool)
 	// Peers returns nodes that get each advert by unicast, too, for networks without

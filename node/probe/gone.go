@@ -16,13 +16,43 @@ const (
 	// its first one only after a second.
 	goneTicks = 4
 	goneTick  = 10 * time.Millisecond
+	// exitTime is how long the ports of a killed process may accept connections: the kernel closes them after it
+	// has freed the memory, which took 43 ms for 250 MB.
+	exitTime = 100 * time.Millisecond
 )
 
-// Gone reports within 40 ms whether the processes that listen at the ports of a machine have
-// ended, or the machine itself. A process that gets no processor time is not gone: its
-// kernel accepts connections. known is false if an error of this machine prevents the
-// answer.
+// Gone reports whether the processes that listen at the ports of a machine have ended, or the
+// machine itself. That takes 40 ms for a silent machine. A process that gets no processor time
+// is not gone: its kernel accepts connections, which Gone watches for 100 ms. known is false if
+// an error of this machine prevents the answer.
 func Gone(ctx context.Context, addr netip.Addr, ports ...int) (gone, known bool) {
+	return goneBy(ctx, time.Now().Add(exitTime), addr, ports)
+}
+
+// goneBy tries again if a connection ends before a time. Ports are closed one after the other.
+func goneBy(ctx context.Context, until time.Time, addr netip.Addr, ports []int) (gone, known bool) {
+	for range 1 + len(ports) {
+		again := false
+		gone, known = attempt(ctx, addr, ports, func(fd int32) { again = ends(ctx, fd, until) })
+		if !again {
+			break
+		}
+	}
+	return gone, known
+}
+
+// ends reports whether the other side ends a connection before a time.
+func ends(ctx context.Context, fd int32, until time.Time) bool {
+	for ctx.Err() == nil && time.Now().Before(until) {
+		if n, _ := unix.Poll([]unix.PollFd{{Fd: fd, Events: unix.POLLRDHUP}}, int(goneTick.Milliseconds())); n > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// attempt connects to the ports, and calls accepted with the first connection that it gets.
+func attempt(ctx context.Context, addr netip.Addr, ports []int, accepted func(fd int32)) (gone, known bool) {
 	var conns []unix.PollFd
 	var to []int // their ports
 	defer func() {
@@ -55,6 +85,7 @@ func Gone(ctx context.Context, addr netip.Addr, ports ...int) (gone, known bool)
 				}
 				switch outcome(int(c.Fd)) {
 				case sched.ProcessUnresponsive:
+					accepted(c.Fd)
 					return false, true
 				case sched.NotProbed:
 					return false, false

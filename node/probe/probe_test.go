@@ -49,6 +49,45 @@ func TestConnect(t *testing.T) {
 	}
 }
 
+// The ports of a killed process accept connections until its memory is free. One that only closes connections is not gone.
+func TestGoneWhileItEnds(t *testing.T) {
+	for _, c := range []struct{ accepts, ends bool }{{false, true}, {true, true}, {true, false}} {
+		var listeners []net.Listener
+		var ports []int
+		var process sync.WaitGroup
+		for i := range 2 {
+			ln, err := net.Listen("tcp", "127.0.0.1:0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			listeners, ports = append(listeners, ln), append(ports, ln.Addr().(*net.TCPAddr).Port)
+			process.Go(func() {
+				for c.accepts {
+					conn, err := ln.Accept()
+					if err != nil {
+						return
+					}
+					if c.ends {
+						defer conn.Close()
+					} else {
+						conn.Close()
+					}
+				}
+			})
+			if c.ends {
+				time.AfterFunc(time.Duration(1+i)*30*time.Millisecond, func() { ln.Close() })
+			}
+		}
+		if gone, known := goneBy(t.Context(), time.Now().Add(time.Minute), netip.MustParseAddr("127.0.0.1"), ports); gone != c.ends || !known {
+			t.Errorf("%+v: gone %t, known %t", c, gone, known)
+		}
+		for _, ln := range listeners {
+			ln.Close()
+		}
+		process.Wait()
+	}
+}
+
 // fakeGossip is a fake Gossip.
 type fakeGossip struct {
 	mu      sync.Mutex
