@@ -108,11 +108,11 @@ func (b *Bench) measurements() []measurement {
 		{rowDNS, "DNS answers", false, b.dns},
 		{rowCatalog, "catalog changes", false, b.catalog},
 		{rowNames, "connections by name", true, b.names},
+		{rowVolume, "a volume", true, b.volume}, // before the takeovers, which are hardest after its load
 		{rowDeploy, "rolling deployments under load", true, b.deployments},
 		{rowLeader, "leader losses", true, b.leaders},
 		{rowVIP, "VIP handovers", true, b.vips},
 		{rowAgents, "agent losses", true, b.agents},
-		{rowVolume, "a volume", true, b.volume}, // the last: after its load, takeovers are slower for a while
 	}
 }
 

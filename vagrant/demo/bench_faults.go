@@ -149,48 +149,27 @@ func (b *Bench) vips(ctx context.Context) error {
 		crashed = append(crashed, gap)
 	}
 	var all Report
-	var serving []time.Duration
-	for try := 0; len(planned) < benchVIPs && try < 3*benchVIPs; try++ {
+	for range benchVIPs {
 		load, err := b.s.StartLoad(ctx, b.s.vip(), "app-"+envTest)
 		if err != nil {
 			return err
 		}
-		serves := false
-		gap, err := b.handOver(ctx, func(holder string) (err error) {
-			if serves, err = b.servesVolume(ctx, holder); err != nil {
-				return err
-			}
-			return b.s.lab.Stop(ctx, holder)
-		})
+		gap, err := b.handOver(ctx, func(holder string) error { return b.s.lab.Stop(ctx, holder) })
 		r := load.Stop()
 		all.Requests, all.Failed, all.FirstError = all.Requests+r.Requests, all.Failed+r.Failed, cmp.Or(all.FirstError, r.FirstError)
 		if err != nil {
 			return err
 		}
-		if serves {
-			serving = append(serving, gap)
-			continue
-		}
 		planned = append(planned, gap)
 	}
-	note := fmt.Sprintf("of %d requests in %d stops", all.Requests, len(planned)+len(serving))
+	note := fmt.Sprintf("of %d requests in %d stops", all.Requests, len(planned))
 	if all.Failed > 0 {
 		note += "; first: " + all.FirstError
 	}
 	b.less("VIP: holder crashes", "s", quantile(crashed, 1), 0.15, 0.15, fmt.Sprintf("the worst of %d, as a visitor sees it", len(crashed)))
 	b.less("VIP: holder stopped gracefully", "s", quantile(planned, 1), 0.2, 0.2, fmt.Sprintf("the worst of %d", len(planned)))
 	b.less("VIP: failed requests while holders were stopped", "requests", float64(all.Failed), 0, 0, note)
-	if len(serving) > 0 {
-		b.info("VIP: stopped holder also served the app's volume", "s", quantile(serving, 1), "pages that need the volume wait until the machine is started again")
-	}
 	return nil
-}
-
-// servesVolume reports whether a machine serves a volume. Requests that need the
-// volume wait while the machine is stopped, whoever holds the address.
-func (b *Bench) servesVolume(ctx context.Context, machine string) (bool, error) {
-	st, err := b.s.status(ctx, b.s.master())
-	return slices.ContainsFunc(st.Volumes, func(v api.VolumeView) bool { return v.PrimaryName == machine }), err
 }
 
 // handOver calls take for the VIP's holder, measures the outage and starts the
