@@ -19,12 +19,31 @@ type VolumeRemoved struct {
 	Waiting []string `json:"waiting,omitempty"` // masters that are away or busy and will delete their copy later
 }
 
-// freeTime is how long the answer waits for masters to delete the data.
-const freeTime = 5 * time.Second
+const (
+	freeTime = 5 * time.Second  // for which the answer waits for masters to delete the data
+	stopTime = 12 * time.Second // for which a request waits for tasks to end: more than their default grace period
+)
+
+// awaitStopped waits while only tasks that are stopping mount a volume, since "appliance stop" returns before they have ended.
+func (s *Server) awaitStopped(ctx context.Context, volume string) {
+	ctx, cancel := context.WithTimeout(ctx, stopTime)
+	defer cancel()
+	_ = s.Cluster.Sync(ctx) // the change that follows reports what is wrong
+	for {
+		snap := s.Store.Snapshot()
+		tasks := command.Mounting(snap, volume)
+		stays := slices.ContainsFunc(tasks, func(t *model.Task) bool { return !t.Stop })
+		if len(tasks) == 0 || stays || snap.Wait(ctx, state.Tasks.Name) != nil {
+			return
+		}
+	}
+}
 
 // removeVolume answers when the masters that are alive have deleted the data.
 func (s *Server) removeVolume(w http.ResponseWriter, r *http.Request) error {
-	name, snap := r.PathValue("name"), s.Store.Snapshot()
+	name := r.PathValue("name")
+	s.awaitStopped(r.Context(), name)
+	snap := s.Store.Snapshot()
 	c := &command.DeleteVolume{Name: name, At: time.Now().UTC()}
 	switch {
 	case state.Volumes.Get(snap, name) == nil:

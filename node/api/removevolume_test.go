@@ -2,9 +2,13 @@ package api_test
 
 import (
 	"context"
+	"io"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"appliance/node/api"
 	"appliance/raft/command"
@@ -33,5 +37,36 @@ func TestRemoveVolume(t *testing.T) {
 	h.call(t, http.MethodDelete, "/volumes/data", "", &out)
 	if out.Removed != "data" || out.Freed != 7<<20 || !slices.Equal(out.Waiting, []string{"mm2"}) {
 		t.Errorf("%+v", out)
+	}
+}
+
+// A script can remove a volume right after it has stopped its app.
+func TestRemoveVolumeOfAnAppThatStops(t *testing.T) {
+	for name, c := range map[string]struct {
+		stopped bool
+		ends    time.Duration
+		status  int
+		why     string
+	}{
+		"runs":        {false, time.Second, http.StatusConflict, "stop the app first"},
+		"ends":        {true, 10 * time.Second, http.StatusOK, ""},
+		"ends slowly": {true, time.Minute, http.StatusConflict, "still stopping"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newFixture(t)
+			h.Raise()
+			h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: []string{"id-mm1"}}})
+			h.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}})
+			h.Run("db.1", "/test/db", "ms1")
+			if c.stopped {
+				h.Must(&command.DeleteApp{App: "/test/db", At: commandtest.Start})
+			}
+			defer time.AfterFunc(c.ends, func() { h.Observe("db.1", model.TaskKilled, nil) }).Stop()
+			resp := h.call(t, http.MethodDelete, "/volumes/data", "", nil)
+			body, _ := io.ReadAll(resp.Body)
+			if resp.StatusCode != c.status || !strings.Contains(string(body), c.why) {
+				t.Errorf("%s: %d %s", name, resp.StatusCode, body)
+			}
+		})
 	}
 }

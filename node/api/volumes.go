@@ -80,6 +80,9 @@ func (s *Server) volumeRoutes() {
 			return err
 		}
 		inSteps(w, r, func(ctx context.Context, report func(string)) (_ any, err error) {
+			if in.Replace {
+				s.awaitStopped(ctx, in.To)
+			}
 			began := time.Now()
 			if in.To == "" {
 				in.To, err = s.Volumes.Snapshot(ctx, in.From)

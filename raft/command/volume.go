@@ -152,25 +152,33 @@ type DeleteVolume struct {
 // levelLostLocal is the protocol level from which on a local volume can be removed while tasks wait for its node.
 const levelLostLocal = 7
 
-// CheckUnmounted returns an error if a live task mounts the volume. Tasks that wait for the node of a local volume
-// do not count if it was removed: they get an empty volume, while the other instances of their app keep running.
+// CheckUnmounted returns an error if a live task mounts the volume, see Mounting.
 func CheckUnmounted(s *state.Snapshot, volume string) *model.Error {
+	tasks := Mounting(s, volume)
+	if len(tasks) == 0 {
+		return nil
+	}
+	err := model.Errorf(model.CodeConflict, "volume %s is in use", volume)
+	if i := slices.IndexFunc(tasks, func(t *model.Task) bool { return !t.Stop }); i >= 0 {
+		return err.Because("task %s mounts it", tasks[i].ID).Try("stop the app first")
+	}
+	return err.Because("task %s mounts it, and is still stopping", tasks[0].ID).Try("try again when it has ended")
+}
+
+// Mounting returns the live tasks that mount a volume. Tasks that wait for the node of a local volume do not count
+// if it was removed: they get an empty volume, while the other instances of their app keep running.
+func Mounting(s *state.Snapshot, volume string) (out []*model.Task) {
 	lost := false
 	if v := state.Volumes.Get(s, volume); v != nil && v.Local && ClusterLevel(s) >= levelLostLocal {
 		n := state.Nodes.Get(s, v.Primary)
 		lost = n == nil || n.Status == model.NodeLeft
 	}
 	for t := range state.Tasks.All(s) {
-		if !t.Live() || lost && t.Node == "" {
-			continue
-		}
-		for _, claim := range Claims(s, t) {
-			if claim.Volume == volume {
-				return model.Errorf(model.CodeConflict, "volume %s is in use", volume).Because("task %s mounts it", t.ID).Try("stop the app first")
-			}
+		if t.Live() && (!lost || t.Node != "") && slices.ContainsFunc(Claims(s, t), func(c model.Claim) bool { return c.Volume == volume }) {
+			out = append(out, t)
 		}
 	}
-	return nil
+	return out
 }
 
 func (c *DeleteVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
