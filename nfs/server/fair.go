@@ -8,8 +8,8 @@ import (
 )
 
 // Clients that wait for a lock poll, so they rarely find it free if another one takes it again at once. A client that has
-// polled for a while therefore gets a turn: requests of the others wait until it has had the lock. They are answered
-// late, never wrongly, since F_SETLK must not fail for a lock that is free (see DESIGN.md, Waiting for locks).
+// polled for a while therefore gets a turn: the others must repeat their requests (NFS4ERR_DELAY) until it has had
+// the lock. They are not denied, since F_SETLK must not fail for a lock that is free (see DESIGN.md, Waiting for locks).
 const (
 	patience   = 250 * time.Millisecond // for which a client polls before it gets a turn, and the least time between two turns
 	turnTime   = 500 * time.Millisecond // the longest turn: several polls of SQLite or of our client
@@ -31,9 +31,14 @@ type waiter struct {
 
 // turn is a time in which only one client may begin to lock the file.
 type turn struct {
-	c    *client
-	end  time.Time
-	over chan struct{} // closed if it ends before its time
+	*waiter
+	served bool // it has got what it wanted
+	end    time.Time
+}
+
+// gets reports whether a client's lock is what the waiter wants.
+func (w *waiter) gets(c *client, r lockrange.Range) bool {
+	return w.c == c && r.Overlaps(w.wants) && (r.Write || !w.wants.Write)
 }
 
 // denied records that a client did not get a lock.
@@ -51,36 +56,32 @@ func (q *lockQueue) denied(c *client, r lockrange.Range, now time.Time) {
 
 // granted records that a client has got a lock.
 func (q *lockQueue) granted(c *client, r lockrange.Range) {
-	q.waiters = slices.DeleteFunc(q.waiters, func(w *waiter) bool {
-		return w.c == c && r.Overlaps(w.wants) && (r.Write || !w.wants.Write)
-	})
+	q.waiters = slices.DeleteFunc(q.waiters, func(w *waiter) bool { return w.gets(c, r) })
+	if q.turn != nil && q.turn.gets(c, r) {
+		q.turn.served = true
+	}
 }
 
 func (q *lockQueue) forget(now time.Time) {
 	q.waiters = slices.DeleteFunc(q.waiters, func(w *waiter) bool { return now.Sub(w.last) > waiterTime })
 }
 
-// before returns the turn for which a client has to wait before it begins to lock, or nil. It gives one to the oldest
-// waiter whose range is free.
-func (q *lockQueue) before(c *client, now time.Time, free func(lockrange.Range) bool) *turn {
+// yields reports whether it is the turn of another client than c. It gives one to the oldest waiter whose range is free.
+func (q *lockQueue) yields(c *client, now time.Time, free func(lockrange.Range) bool) bool {
 	if q.turn == nil || now.Sub(q.turn.end) >= patience {
 		q.forget(now)
 		if i := slices.IndexFunc(q.waiters, func(w *waiter) bool { return w.last.Sub(w.first) >= patience && free(w.wants) }); i >= 0 {
-			q.turn = &turn{c: q.waiters[i].c, end: now.Add(turnTime), over: make(chan struct{})}
+			q.turn = &turn{waiter: q.waiters[i], end: now.Add(turnTime)}
 			q.waiters = slices.Delete(q.waiters, i, i+1)
 		}
 	}
-	if t := q.turn; t != nil && t.c != c && now.Before(t.end) {
-		return t
-	}
-	return nil
+	return q.turn != nil && q.turn.c != c && now.Before(q.turn.end)
 }
 
-// finished ends the turn of a client that has released its last lock.
+// finished ends the turn of a client that has released its last lock, unless that was only another process of its host.
 func (q *lockQueue) finished(c *client, now time.Time) {
-	if t := q.turn; t != nil && t.c == c && now.Before(t.end) {
+	if t := q.turn; t != nil && t.c == c && t.served && now.Before(t.end) {
 		t.end = now
-		close(t.over)
 	}
 }
 
@@ -94,25 +95,8 @@ func (f *fileState) free(r lockrange.Range) bool {
 	return !f.holds(func(l *lockState) bool { _, conflict := l.set.Conflict(r); return conflict })
 }
 
-// awaitTurn delays a lock that would be granted during the turn of another client. An owner that has locks does not wait,
-// since the other client may need them. Called with export.mu held, which it releases meanwhile.
-func (c *compound) awaitTurn(owner string, r lockrange.Range) {
-	f := c.x.files[c.cur]
-	if f == nil || f.holds(func(l *lockState) bool { return l.c == c.client && l.owner == owner }) || !f.free(r) {
-		return
-	}
-	now := c.x.o.Now()
-	t := f.queue.before(c.client, now, f.free)
-	if t == nil {
-		return
-	}
-	end := time.NewTimer(t.end.Sub(now))
-	defer end.Stop()
-	c.x.mu.Unlock()
-	defer c.x.mu.Lock()
-	select {
-	case <-t.over:
-	case <-end.C:
-	case <-c.conn.gone:
-	}
+// delays reports whether an owner has to wait for the turn of another client. One that has locks does not, since the other
+// client may need them.
+func (f *fileState) delays(c *client, owner string, now time.Time) bool {
+	return !f.holds(func(l *lockState) bool { return l.c == c && l.owner == owner }) && f.queue.yields(c, now, f.free)
 }

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	nfsclient "appliance/nfs/client"
@@ -14,7 +15,7 @@ import (
 // use takes a lock, keeps it for a moment, and releases it. It returns EAGAIN if it does not get it.
 type use func(f *nfsclient.File, owner string) error
 
-const useTime = 7 * time.Millisecond
+const useTime = 23 * time.Millisecond
 
 func blocking(f *nfsclient.File, owner string) error {
 	if err := f.LockWait(never, owner, whole); err != nil {
@@ -138,12 +139,44 @@ func TestWhoDelaysALock(t *testing.T) {
 					must(t, f.Unlock(never, "o", second))
 					time.Sleep(50 * time.Millisecond)
 				}
-				if waited != c.want {
+				if waited < c.want || waited > 3*c.want/2 { // a client repeats its request after pauses
 					t.Errorf("waited %v, want %v", waited, c.want)
 				}
 			})
 		})
 	}
+}
+
+// The turn of a host is for its process that waits, and costs the others nothing but their locks of that file.
+func TestDuringATurn(t *testing.T) {
+	shared(t, func(r *rig, a *host, f *nfsclient.File) {
+		wanted, read := lockrange.Range{Write: true}, lockrange.Range{Start: 1, End: 1}
+		waiting := r.file(r.client("b"), "f")
+		must(t, f.Lock(never, "o", wanted))
+		for range 4 {
+			r.lock(waiting, syscall.EAGAIN)
+			time.Sleep(patience / 2)
+		}
+		must(t, f.Unlock(never, "o", wanted))
+		var others sync.WaitGroup
+		defer others.Wait()
+		for i := range 100 { // more than a session has slots
+			others.Go(func() {
+				if err := f.Lock(never, fmt.Sprint(i), lockrange.Range{}); err != syscall.EAGAIN {
+					t.Errorf("the lock that the other host has waited for: %v", err)
+				}
+			})
+		}
+		synctest.Wait()
+		began := time.Now()
+		if r.file(a.Client, "another"); time.Since(began) != 0 {
+			t.Errorf("another file has waited %v", time.Since(began))
+		}
+		must(t, waiting.Lock(never, "reader", read))
+		must(t, waiting.Unlock(never, "reader", read))
+		time.Sleep(turnTime / 2)
+		r.lock(waiting, nil)
+	})
 }
 
 // Processes of one host get a lock in the order in which they have come, as soon as it is free; readers together.

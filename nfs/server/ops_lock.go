@@ -79,12 +79,6 @@ func opLock(c *compound) proto.Status {
 	}
 	c.x.mu.Lock()
 	defer c.x.mu.Unlock()
-	if _, l, st := c.find(sid); st == proto.OK {
-		if l != nil {
-			owner = l.owner
-		}
-		c.awaitTurn(owner, r)
-	}
 	return c.lock(sid, isNew, owner, r, reclaim)
 }
 
@@ -104,13 +98,19 @@ func (c *compound) lock(sid proto.Stateid, isNew bool, owner string, r lockrange
 	case !reclaim && x.grace():
 		return proto.ErrGrace
 	}
-	queue := &x.file(c.cur).queue
+	if l != nil {
+		owner = l.owner
+	}
+	f, now := x.file(c.cur), x.o.Now()
 	if h, hr := x.conflict(c.client, owner, c.cur, r); h != nil {
 		if reclaim {
 			return proto.ErrReclaimBad
 		}
-		queue.denied(c.client, r, x.o.Now())
+		f.queue.denied(c.client, r, now)
 		return c.denied(h, hr)
+	}
+	if f.delays(c.client, owner, now) {
+		return proto.ErrDelay
 	}
 	if l == nil {
 		l = x.lockOf(c.client, owner, o)
@@ -119,7 +119,7 @@ func (c *compound) lock(sid proto.Stateid, isNew bool, owner string, r lockrange
 		return proto.ErrDelay
 	}
 	l.set.Lock(r)
-	queue.granted(c.client, r)
+	f.queue.granted(c.client, r)
 	l.seq++
 	c.sid = x.stateid(l.id, l.seq)
 	c.sid.Encode(c.e)
