@@ -61,10 +61,14 @@ func TestGoneWhileItEnds(t *testing.T) {
 				t.Fatal(err)
 			}
 			listeners, ports = append(listeners, ln), append(ports, ln.Addr().(*net.TCPAddr).Port)
+			closed := make(chan struct{})
 			process.Go(func() {
 				for c.accepts {
 					conn, err := ln.Accept()
 					if err != nil {
+						if c.ends {
+							<-closed // Accept fails before the port is closed
+						}
 						return
 					}
 					if c.ends {
@@ -75,7 +79,7 @@ func TestGoneWhileItEnds(t *testing.T) {
 				}
 			})
 			if c.ends {
-				time.AfterFunc(time.Duration(1+i)*30*time.Millisecond, func() { ln.Close() })
+				time.AfterFunc(time.Duration(1+i)*30*time.Millisecond, func() { ln.Close(); close(closed) })
 			}
 		}
 		if gone, known := goneBy(t.Context(), time.Now().Add(time.Minute), netip.MustParseAddr("127.0.0.1"), ports); gone != c.ends || !known {
