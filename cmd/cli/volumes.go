@@ -145,7 +145,8 @@ func (a *app) volumesRemoveCmd() *cobra.Command {
 		Use: "rm NAME", Short: "Delete an unused volume and its data", Args: cobra.ExactArgs(1),
 		Long: `Delete an unused volume and its data. This cannot be undone. A master that is down
 deletes its copy when it returns. An app that is deployed later with a volume of
-that name gets a new, empty one.`,
+that name gets a new, empty one. Right after "appliance stop" it waits up to 12 s
+for the instances to end.`,
 		Example: "  appliance volumes rm notejam-test",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := a.client()

@@ -24,16 +24,15 @@ const (
 	stopTime = 12 * time.Second // for which a request waits for tasks to end: more than their default grace period
 )
 
-// awaitStopped waits while only tasks that are stopping mount a volume, since "appliance stop" returns before they have ended.
+// awaitStopped waits while only tasks that are leaving mount a volume, since "appliance stop" returns before they have ended.
 func (s *Server) awaitStopped(ctx context.Context, volume string) {
 	ctx, cancel := context.WithTimeout(ctx, stopTime)
 	defer cancel()
-	_ = s.Cluster.Sync(ctx) // the change that follows reports what is wrong
 	for {
 		snap := s.Store.Snapshot()
 		tasks := command.Mounting(snap, volume)
-		stays := slices.ContainsFunc(tasks, func(t *model.Task) bool { return !t.Stop })
-		if len(tasks) == 0 || stays || snap.Wait(ctx, state.Tasks.Name) != nil {
+		stays := slices.ContainsFunc(tasks, func(t *model.Task) bool { return !command.Leaving(snap, t) })
+		if len(tasks) == 0 || stays || snap.Wait(ctx, state.Tasks.Name, state.Apps.Name) != nil {
 			return
 		}
 	}

@@ -40,27 +40,30 @@ func TestRemoveVolume(t *testing.T) {
 	}
 }
 
-// A script can remove a volume right after it has stopped its app.
+// A script can remove a volume right after it has stopped its app. That of an app which only restarts stays.
 func TestRemoveVolumeOfAnAppThatStops(t *testing.T) {
+	spec := model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}}
+	stop := func(h *fixture) { h.Must(&command.DeleteApp{App: spec.ID, At: commandtest.Start}) }
 	for name, c := range map[string]struct {
-		stopped bool
-		ends    time.Duration
-		status  int
-		why     string
+		before func(*fixture)
+		ends   time.Duration
+		status int
+		why    string
 	}{
-		"runs":        {false, time.Second, http.StatusConflict, "stop the app first"},
-		"ends":        {true, 10 * time.Second, http.StatusOK, ""},
-		"ends slowly": {true, time.Minute, http.StatusConflict, "still stopping"},
+		"runs":        {func(*fixture) {}, time.Second, http.StatusConflict, "stop the app first"},
+		"restarts":    {func(h *fixture) { h.Stop("db.1") }, time.Second, http.StatusConflict, "stop the app first"},
+		"ends":        {stop, 10 * time.Second, http.StatusOK, ""},
+		"ends slowly": {stop, time.Minute, http.StatusConflict, "still stopping"},
+		"is deployed again": {func(h *fixture) { stop(h); time.AfterFunc(time.Second, func() { h.Deploy(spec) }) },
+			10 * time.Second, http.StatusConflict, "stop the app first"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			h := newFixture(t)
 			h.Raise()
 			h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: []string{"id-mm1"}}})
-			h.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}})
-			h.Run("db.1", "/test/db", "ms1")
-			if c.stopped {
-				h.Must(&command.DeleteApp{App: "/test/db", At: commandtest.Start})
-			}
+			h.Deploy(spec)
+			h.Run("db.1", spec.ID, "ms1")
+			c.before(h)
 			defer time.AfterFunc(c.ends, func() { h.Observe("db.1", model.TaskKilled, nil) }).Stop()
 			resp := h.call(t, http.MethodDelete, "/volumes/data", "", nil)
 			body, _ := io.ReadAll(resp.Body)

@@ -159,10 +159,17 @@ func CheckUnmounted(s *state.Snapshot, volume string) *model.Error {
 		return nil
 	}
 	err := model.Errorf(model.CodeConflict, "volume %s is in use", volume)
-	if i := slices.IndexFunc(tasks, func(t *model.Task) bool { return !t.Stop }); i >= 0 {
+	if i := slices.IndexFunc(tasks, func(t *model.Task) bool { return !Leaving(s, t) }); i >= 0 {
 		return err.Because("task %s mounts it", tasks[i].ID).Try("stop the app first")
 	}
 	return err.Because("task %s mounts it, and is still stopping", tasks[0].ID).Try("try again when it has ended")
+}
+
+// Leaving reports whether a task is stopping because its app was deleted or has no instances. Other tasks that stop may get
+// a successor, which needs their volumes.
+func Leaving(s *state.Snapshot, t *model.Task) bool {
+	app := state.Apps.Get(s, t.App)
+	return t.Stop && (app == nil || app.Instances == 0)
 }
 
 // Mounting returns the live tasks that mount a volume. Tasks that wait for the node of a local volume do not count
