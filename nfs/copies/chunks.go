@@ -1,6 +1,7 @@
 package copies
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"sync"
 
 	"appliance/nfs/store"
 )
@@ -27,6 +29,19 @@ type chunk struct {
 	ino       store.Ino
 	off, size uint64
 	sum       [sha256.Size]byte
+}
+
+// Chunks of zeros, which are most of a sparse file, are neither hashed nor sent.
+var (
+	zeros    [chunkSize]byte
+	zerosSum = sync.OnceValue(func() [sha256.Size]byte { return sha256.Sum256(zeros[:]) })
+)
+
+func sumOf(data []byte) [sha256.Size]byte {
+	if bytes.Equal(data, zeros[:]) {
+		return zerosSum()
+	}
+	return sha256.Sum256(data)
 }
 
 const chunkHead = 3*8 + sha256.Size
@@ -68,7 +83,7 @@ func (s *comparer) add(ino store.Ino, size int64, r io.Reader) error {
 		if _, err := io.ReadFull(r, s.data[at:]); err != nil {
 			return err
 		}
-		c.sum = sha256.Sum256(s.data[at:])
+		c.sum = sumOf(s.data[at:])
 		s.heads, s.ends = c.append(s.heads), append(s.ends, len(s.data))
 	}
 	return nil
@@ -161,7 +176,11 @@ func (a *assembly) find(chunks []chunk) (there []bool, missing []byte) {
 		}
 		data := rest[:c.size]
 		rest = rest[c.size:]
-		if there[i] = has(made, c, data); !there[i] && !has(old, c, data) {
+		switch there[i] = has(made, c, data); {
+		case there[i]:
+		case c.sum == zerosSum():
+			clear(data)
+		case !has(old, c, data):
 			missing[i] = 1
 		}
 	}
@@ -183,7 +202,7 @@ func has(f *os.File, c chunk, data []byte) bool {
 		return false
 	}
 	n, err := f.ReadAt(data, int64(c.off))
-	return n == len(data) && (err == nil || err == io.EOF) && sha256.Sum256(data) == c.sum
+	return n == len(data) && (err == nil || err == io.EOF) && sumOf(data) == c.sum
 }
 
 // put appends a chunk to its file.

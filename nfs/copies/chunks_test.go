@@ -14,8 +14,8 @@ import (
 	"appliance/nfs/store"
 )
 
-// A copy that was away for so long that the log is gone gets only the data that has changed, while an app writes, and
-// although the connection is lost several times.
+// A copy that was away for so long that the log is gone gets only the data that has changed, and no holes, while an app
+// writes, and although the connection is lost several times.
 func TestReturningCopyGetsWhatHasChanged(t *testing.T) {
 	c := newCluster(t)
 	v, p := c.serve("a")
@@ -50,6 +50,12 @@ func TestReturningCopyGetsWhatHasChanged(t *testing.T) {
 	c.running.Wait()
 	for i := range 10 {
 		write(inos[i], uint64(i)*4096, []byte("changed while b was away"))
+	}
+	for _, ino := range inos[30:50] { // holes where b has data
+		if _, err := v.SetAttr(ino, proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: 100}, store.Origin{}); err != nil {
+			t.Fatal(err)
+		}
+		write(ino, size-1, []byte{1})
 	}
 	if _, err := v.Remove(store.Root, "59", store.Origin{}); err != nil {
 		t.Fatal(err)

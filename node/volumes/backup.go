@@ -54,11 +54,14 @@ func (v *Service) Backup(ctx context.Context, name string, w io.Writer) error {
 		why, _ := io.ReadAll(io.LimitReader(resp.Body, maxReason)) // the status is enough
 		return fmt.Errorf("%s, which serves the volume, answers %s: %s", n.Name, resp.Status, bytes.TrimSpace(why))
 	}
-	if _, err = io.Copy(w, resp.Body); err != nil {
+	if _, err = io.CopyBuffer(w, resp.Body, make([]byte, copySize)); err != nil {
 		return fmt.Errorf("the copy from %s, whose log may say more, has ended early: %w", n.Name, err)
 	}
 	return nil
 }
+
+// copySize is how many bytes of a volume are read and passed on at once.
+const copySize = 1 << 20
 
 // maxReason limits the text of an error of ServeBackup, in bytes.
 const maxReason = 2 << 10
@@ -110,12 +113,12 @@ func (v *Service) awaitServed(ctx context.Context, identity string) *model.Volum
 // pack writes a volume of this master.
 func (v *Service) pack(ctx context.Context, identity string, w io.Writer) error {
 	v.awaitServed(ctx, identity) // if not, the server says why
-	out := tar.NewWriter(w)
+	out, buf := tar.NewWriter(w), make([]byte, copySize)
 	err := v.server.Backup(identity, func(part string, size int64, r io.Reader) error {
 		if err := out.WriteHeader(&tar.Header{Name: part, Size: size, Mode: 0o600}); err != nil {
 			return err
 		}
-		_, err := io.Copy(out, r)
+		_, err := io.CopyBuffer(out, r, buf)
 		return err
 	})
 	if err != nil {
