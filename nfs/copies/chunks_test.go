@@ -52,10 +52,11 @@ func TestReturningCopyGetsWhatHasChanged(t *testing.T) {
 		write(inos[i], uint64(i)*4096, []byte("changed while b was away"))
 	}
 	for _, ino := range inos[30:50] { // holes where b has data
-		if _, err := v.SetAttr(ino, proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: 100}, store.Origin{}); err != nil {
-			t.Fatal(err)
+		for _, n := range []uint64{chunkSize, size} {
+			if _, err := v.SetAttr(ino, proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: n}, store.Origin{}); err != nil {
+				t.Fatal(err)
+			}
 		}
-		write(ino, size-1, []byte{1})
 	}
 	if _, err := v.Remove(store.Root, "59", store.Origin{}); err != nil {
 		t.Fatal(err)
