@@ -129,7 +129,7 @@ func (r *runner) linkChanged(u netlink.LinkUpdate) error {
 	}
 	if u.Header.Type == unix.RTM_DELLINK {
 		r.step(Event{Kind: LinkDown})
-		return fmt.Errorf("interface %s was deleted", r.Interface)
+		return r.deleted()
 	}
 	kind := LinkDown
 	if working(u.Link.Attrs()) {
@@ -138,6 +138,8 @@ func (r *runner) linkChanged(u netlink.LinkUpdate) error {
 	r.step(Event{Kind: kind})
 	return nil
 }
+
+func (r *runner) deleted() error { return fmt.Errorf("interface %s was deleted", r.Interface) }
 
 // checkHealth calls Health and refreshes the addresses' lifetime in the kernel.
 func (r *runner) checkHealth() {
@@ -227,6 +229,9 @@ func (r *runner) act(a Action) error {
 		err := r.sock.send(r.advert(r.set.priority(r.state)))
 		if err != nil && !ownAddress(r.link, r.set.Source) { // other errors are temporary: the next advert follows
 			r.cannotSend = fmt.Errorf("this machine has lost the address %v, from which it sends adverts: %w", r.set.Source, err)
+			if _, err := netlink.LinkByIndex(r.link.Attrs().Index); errors.As(err, new(netlink.LinkNotFoundError)) {
+				r.cannotSend = r.deleted() // the kernel's event comes later
+			}
 			return r.cannotSend
 		}
 	case SendLeave:
