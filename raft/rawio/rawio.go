@@ -31,12 +31,16 @@ func (f File) Read(b []byte) (n int, err error) {
 	return n, failure(errno)
 }
 
-// Try is Read, but does not sleep: it tries again at once until a time, and then returns EAGAIN.
+// Try is Read, but does not sleep: it tries again until a time, and then returns EAGAIN. Other threads may run
+// between the attempts, but no goroutine gets its processor.
 func (f File) Try(b []byte, until time.Time) (n int, err error) {
 	var errno syscall.Errno
 	if err := f.Control(func(fd uintptr) { // only once, since it allocates memory
-		for again := true; again; again = errno == syscall.EAGAIN && time.Now().Before(until) {
-			n, errno = call(syscall.SYS_READ, fd, b)
+		for {
+			if n, errno = call(syscall.SYS_READ, fd, b); errno != syscall.EAGAIN || !time.Now().Before(until) {
+				return
+			}
+			syscall.RawSyscall(syscall.SYS_SCHED_YIELD, 0, 0, 0) // the writer may be waiting for this processor
 		}
 	}); err != nil {
 		return 0, err
@@ -128,6 +132,9 @@ type Conn struct {
 
 // NewConn returns the Conn of a connection.
 func NewConn(c net.Conn) *Conn {
+	if s, ok := c.(*Conn); ok {
+		return s
+	}
 	s := &Conn{Conn: c}
 	if sc, ok := c.(syscall.Conn); ok {
 		if raw, err := sc.SyscallConn(); err == nil {

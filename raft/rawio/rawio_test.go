@@ -73,12 +73,17 @@ func TestErrorsAreThoseOfNet(t *testing.T) {
 }
 
 func pair(t *testing.T) (a, b *rawio.Conn) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	c, d := connect(t, "tcp", "127.0.0.1:0")
+	return rawio.NewConn(c), rawio.NewConn(d)
+}
+
+func connect(t *testing.T, network, address string) (a, b net.Conn) {
+	ln, err := net.Listen(network, address)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	c, err := net.Dial("tcp", ln.Addr().String())
+	c, err := net.Dial(network, ln.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +92,7 @@ func pair(t *testing.T) (a, b *rawio.Conn) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close(); d.Close() })
-	return rawio.NewConn(c), rawio.NewConn(d)
+	return c, d
 }
 
 // Packets go between all kinds of sockets, and the sender's address is one to which an answer can be sent.
