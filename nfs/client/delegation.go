@@ -20,10 +20,12 @@ const CacheTime = 250 * time.Millisecond
 
 const (
 	cacheMargin  = 50 * time.Millisecond // for replies that were on their way when Exclusive changed
-	gather       = time.Millisecond      // for which few changes wait for others
+	gatherTime   = 3 * time.Millisecond  // for which few changes wait for others
+	maxGathers   = 10                    // such waits in a row
 	syncEvery    = time.Second           // after which changes become durable without being asked for
 	changeSize   = 256                   // bytes of a change without data, in memory
 	batchSize    = 1<<20 + 4<<10         // less than rpc.MaxRecord, even with long names
+	maxExtended  = 64 << 10              // bytes of writes that become one change
 	ringSize     = 64 << 20              // bytes written and not durable
 	maxUnsynced  = 16 << 20              // from then on changes are made durable
 	maxQueued    = 4 << 20               // changes without data
@@ -55,7 +57,8 @@ type delegation struct {
 	quit      chan struct{} // closed when the client must give the volume back, whether it was lost or not
 	quitOnce  sync.Once
 	over      chan struct{} // closed when the delegation is not used any more
-	wake      chan struct{} // for stream
+	wake      chan struct{} // for stream: there are changes to send
+	filled    chan struct{} // for gather: they fill a request
 
 	writing sync.Mutex // held from the copy of data until its change has a number
 
@@ -78,6 +81,9 @@ type delegation struct {
 	moved  chan struct{}        // closed when the server has executed changes
 	used   map[store.Ino]uint64 // disk space of sparse files
 	habits map[string]steps     // of files that were created, by name
+
+	gathering  time.Time // when the first change was made that has not been sent
+	extensible bool      // the last change is a write that was never sent, also not before a restart of the server
 }
 
 // block is the unit in which disk space is counted.
@@ -156,7 +162,7 @@ func (c *Client) tryTake() {
 // take asks for the volume.
 func (c *Client) take() error {
 	d := &delegation{c: c, lost: make(chan struct{}), quit: make(chan struct{}), over: make(chan struct{}), wake: make(chan struct{}, 1),
-		moved: make(chan struct{}), habits: map[string]steps{}, ahead: map[uint32]uint32{}, begun: time.Now()}
+		filled: make(chan struct{}, 1), moved: make(chan struct{}), habits: map[string]steps{}, ahead: map[uint32]uint32{}, begun: time.Now()}
 	rand.Read(d.id[:])
 	if _, err := d.ask(c.clientNumber(), proto.DelegateProbe); err != nil {
 		return err
@@ -433,7 +439,7 @@ func (d *delegation) resume(client uint64) error {
 	d.hurry = true // somebody may wait for them
 	close(d.moved)
 	d.moved = make(chan struct{})
-	d.poke()
+	signal(d.wake)
 	return nil
 }
 

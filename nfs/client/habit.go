@@ -9,7 +9,7 @@ type habit struct {
 	steps  steps
 }
 
-// steps are how many writes came after so many before.
+// steps are how many writes came after so many before, the latest first.
 type steps [4]struct{ before, writes, times int }
 
 const (
@@ -32,20 +32,16 @@ func (h *habit) synced() {
 	if h.writes == 0 {
 		return
 	}
-	at := 0 // the step, or the one that has happened least
-	for i, s := range h.steps {
-		if s.before == h.before && s.writes > 0 {
-			at = i
-			break
-		}
-		if s.times < h.steps[at].times {
-			at = i
-		}
+	at := 0 // of the step, or of the one that has not happened for longest
+	for at < len(h.steps)-1 && h.steps[at].before != h.before {
+		at++
 	}
-	if s := &h.steps[at]; s.before == h.before && s.writes == h.writes {
-		s.times++
-	} else {
-		s.before, s.writes, s.times = h.before, h.writes, 1
+	s := h.steps[at]
+	if s.before != h.before || s.writes != h.writes {
+		s.before, s.writes, s.times = h.before, h.writes, 0
 	}
+	s.times++
+	copy(h.steps[1:], h.steps[:at])
+	h.steps[0] = s
 	h.before, h.writes = h.writes, 0
 }

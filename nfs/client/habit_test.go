@@ -1,6 +1,10 @@
 package client
 
-import "testing"
+import (
+	"testing"
+
+	"pgregory.net/rapid"
+)
 
 func TestHabit(t *testing.T) {
 	var kept steps
@@ -35,4 +39,26 @@ func TestHabit(t *testing.T) {
 	if early := run(&habit{}, 1, 1, 1, 1, 1, 1); len(early) != 2 {
 		t.Errorf("of a file with an fsync after each write: %v", early)
 	}
+}
+
+// Whatever a program did before, what it does now is predicted after a few times.
+func TestHabitIsLearnedAfterAnyOther(t *testing.T) {
+	rapid.Check(t, func(r *rapid.T) {
+		var kept steps
+		for _, n := range rapid.SliceOfN(rapid.IntRange(2, 9), 1, 10).Draw(r, "writes") {
+			for i := range habitTimes + 1 {
+				h := habit{steps: kept}
+				for _, writes := range []int{n, 1} {
+					for range writes - 1 {
+						h.wrote()
+					}
+					if !h.wrote() && i == habitTimes {
+						r.Fatalf("the fsync after %d writes is not predicted: %v", writes, kept)
+					}
+					h.synced()
+				}
+				kept = h.steps
+			}
+		}
+	})
 }

@@ -35,6 +35,14 @@ func (r *ring) add(data []byte) (kept []byte, end uint64, err error) {
 	return kept, r.head, nil
 }
 
+// join returns all between two positions; nil if the ring begins again there.
+func (r *ring) join(from, to uint64) []byte {
+	if from%ringSize+to-from > ringSize {
+		return nil
+	}
+	return r.buf[from%ringSize:][:to-from]
+}
+
 // full reports whether a write of several processes at once might have to wait.
 func (r *ring) full() bool { return r.head-r.tail > ringSize*3/4 }
 

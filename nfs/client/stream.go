@@ -20,22 +20,70 @@ import (
 func (d *delegation) record(r *store.Record) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	ch := change{no: d.next, r: r}
-	if r.Op == store.OpWrite {
-		ch.end = d.kept
+	if d.sent == len(d.queue) {
+		d.gathering = time.Now()
+		signal(d.wake)
 	}
-	d.next++
-	d.queue = append(d.queue, ch)
-	d.bytes += ch.size()
-	d.unsent += ch.size() + len(r.Data)
-	d.poke()
+	if !d.extend(r) {
+		ch := change{no: d.next, r: r}
+		if r.Op == store.OpWrite {
+			ch.end = d.kept
+		}
+		d.next++
+		d.queue = append(d.queue, ch)
+		d.bytes += ch.size()
+		d.unsent += ch.size()
+		d.extensible = r.Op == store.OpWrite
+	}
+	if d.unsent += len(r.Data); d.unsent >= proto.MaxIO {
+		signal(d.filled)
+	}
 	return nil
 }
 
-func (d *delegation) poke() {
+// extend adds a write to the last change, if it continues that in the file and in the ring. SQLite writes three pieces for
+// each page of its journal. Called with mu held.
+func (d *delegation) extend(r *store.Record) bool {
+	if !d.extensible || len(d.queue) == 0 || r.Op != store.OpWrite {
+		return false
+	}
+	last := &d.queue[len(d.queue)-1]
+	n := len(last.r.Data)
+	if r.Ino != last.r.Ino || r.Off != last.r.Off+uint64(n) || n+len(r.Data) > maxExtended {
+		return false
+	}
+	both := d.data.join(last.end-uint64(n), d.kept)
+	if len(both) != n+len(r.Data) {
+		return false
+	}
+	last.r.Data, last.r.Time, last.end = both, r.Time, d.kept
+	return true
+}
+
+// signal puts a value into a channel that has room for one, unless it has one.
+func signal(c chan<- struct{}) {
 	select {
-	case d.wake <- struct{}{}:
+	case c <- struct{}{}:
 	default:
+	}
+}
+
+// gather returns when the changes that were not sent have waited for gatherTime, or fill a request. An fsync that comes sooner
+// sends them with a single one. Then later ones are waited for, but not for ever: a close sends changes, too, and leaves it
+// to stream to make them durable.
+func (d *delegation) gather() {
+	for range maxGathers {
+		d.mu.Lock()
+		left := gatherTime - time.Since(d.gathering)
+		enough := d.unsent >= proto.MaxIO || d.hurry
+		d.mu.Unlock()
+		if enough || left <= 0 {
+			return
+		}
+		select {
+		case <-time.After(left):
+		case <-d.filled:
+		}
 	}
 }
 
@@ -50,9 +98,7 @@ func (d *delegation) stream() {
 		case <-d.over:
 			return
 		case <-d.wake:
-			if d.waiting() < batchSize {
-				time.Sleep(gather)
-			}
+			d.gather()
 			if sync != nil && d.idle() {
 				continue
 			}
@@ -64,6 +110,7 @@ func (d *delegation) stream() {
 			}
 		}
 		for again := true; again; {
+			flights <- struct{}{} // first: those of an fsync would have to wait behind a batch that is taken
 			d.mu.Lock()
 			if d.hurry || !syncing.Load() && d.large() {
 				now = true
@@ -75,7 +122,6 @@ func (d *delegation) stream() {
 			again = d.sent < len(d.queue)
 			d.hurry = d.hurry && again
 			d.mu.Unlock()
-			flights <- struct{}{}
 			synced := now
 			d.c.wg.Go(func() {
 				b.send()
@@ -117,12 +163,6 @@ func (d *delegation) clean() {
 	d.data.clean()
 }
 
-func (d *delegation) waiting() int {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.unsent
-}
-
 // batch is a request with changes.
 type batch struct {
 	d       *delegation
@@ -152,6 +192,7 @@ func (d *delegation) batch(durable, lastDurable bool) *batch {
 	b := &batch{d: d, first: first, changes: slices.Clone(d.queue[d.sent : d.sent+n]), round: d.round, turn: d.turn}
 	d.sent += n
 	d.unsent -= size
+	d.extensible = false
 	if b.durable = durable || lastDurable && d.sent == len(d.queue); b.durable {
 		d.sure = first + uint32(n)
 	}

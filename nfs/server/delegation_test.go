@@ -503,6 +503,31 @@ func TestQuotaChangesWhileAloneAndIdle(t *testing.T) {
 	})
 }
 
+// Changes become durable without fsync also while a program never pauses, whatever else has them sent.
+func TestBusyHostSavesItsChanges(t *testing.T) {
+	for name, then := range map[string]func(*nfsclient.File) error{
+		"write": func(*nfsclient.File) error { return nil },
+		"close": func(f *nfsclient.File) error { return f.Release(never, "owner") },
+		"read":  func(f *nfsclient.File) error { _, err := f.Read(never, 0, make([]byte, 1)); return err },
+	} {
+		alone(t, func(r *rig, a *host) {
+			f := r.file(a.Client, "f")
+			for range 600 {
+				must(t, f.Append(never, []byte("x")))
+				must(t, then(f))
+				time.Sleep(2 * time.Millisecond)
+			}
+			synctest.Wait()
+			v, err := store.Open(filepath.Join(r.copied(), "v", "store"), store.Options{})
+			must(t, err)
+			defer v.Close()
+			if saved, _, err := v.Lookup(store.Root, "f"); err != nil || saved.Size < 100 {
+				t.Errorf("%s: after 1.2 s the disk has %d of 600 bytes: %v", name, saved.Size, err)
+			}
+		})
+	}
+}
+
 // commits are the ways in which a host learns the result of its changes.
 var commits = map[string]func(*rig, *host, *nfsclient.File) error{
 	"reply": func(r *rig, a *host, f *nfsclient.File) error { return f.Commit(r.within(time.Minute)) },
