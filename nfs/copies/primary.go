@@ -232,20 +232,26 @@ func (p *Primary) Copied() bool {
 // Confirm returns when it is certain that no other node has served the volume before the call, or with an error, as
 // when ctx ends.
 func (p *Primary) Confirm(ctx context.Context) error {
-	if err := sleep.For(ctx, time.Until(p.after)); err != nil {
-		return err
+	if wait := time.Until(p.after); wait > 0 {
+		if err := sleep.For(ctx, wait); err != nil {
+			return err
+		}
 	}
-	defer context.AfterFunc(ctx, p.wake)()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	err := p.await(time.Now(), func(node string) bool {
+	leased := func(node string) bool {
 		age := time.Since(p.heard[node])
 		if l := p.links[node]; l != nil && age > leaseTime/2 && len(l.sent) == 0 && !l.ask {
 			l.ask = true
 			p.changed()
 		}
 		return age < leaseTime || ctx.Err() != nil
-	})
+	}
+	if len(p.without(leased)) == 0 { // as for nearly every reply
+		return ctx.Err()
+	}
+	defer context.AfterFunc(ctx, p.wake)()
+	err := p.await(time.Now(), leased)
 	return cmp.Or(err, ctx.Err())
 }
 

@@ -17,6 +17,7 @@ import (
 	"appliance/nfs/client"
 	"appliance/nfs/proto"
 	"appliance/nfs/rpc"
+	"appliance/raft/rawio"
 	"appliance/raft/trim"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -173,6 +174,7 @@ func (s Spec) dial(ctx context.Context) (net.Conn, error) {
 		return nil, err
 	}
 	rpc.MakeRoom(c)
+	c = rawio.Adopt(c)
 	if d, ok := ctx.Deadline(); ok {
 		c.SetDeadline(d)
 	}

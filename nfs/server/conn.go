@@ -11,6 +11,7 @@ import (
 	"appliance/nfs/proto"
 	"appliance/nfs/rpc"
 	"appliance/nfs/xdr"
+	"appliance/raft/rawio"
 )
 
 const (
@@ -52,21 +53,19 @@ func (c *conn) serve(ctx context.Context) error {
 	defer close(c.gone)
 	sem := make(chan struct{}, maxConcurrent)
 	r := bufio.NewReaderSize(nc, 64<<10)
-	for {
+	return rawio.NewConn(nc).Serve(&work, func() (answer func(), more bool, err error) {
 		rec, err := rpc.ReadRecord(r)
 		if err != nil {
-			return err
+			return nil, false, err
 		}
 		sem <- struct{}{}
-		work.Add(1)
-		go func() {
-			defer work.Done()
+		return func() {
 			if c.handle(ctx, rec) != nil {
 				nc.Close()
 			}
 			<-sem
-		}()
-	}
+		}, r.Buffered() > 0, nil
+	})
 }
 
 var replies = sync.Pool{New: func() any { return new(xdr.Encoder) }}

@@ -341,9 +341,10 @@ func (s *Server) Serve(ctx context.Context, c net.Conn, peer string) error {
 
 // Accept is Serve for a connection whose hello line has been read.
 func (s *Server) Accept(ctx context.Context, c net.Conn, peer, volume string) error {
-	defer c.Close()
 	rpc.MakeRoom(c)
-	c = rawio.NewConn(c)
+	c = rawio.Adopt(c)
+	defer c.Close()
+	c.SetDeadline(time.Now().Add(helloTimeout))
 	x, err := s.admit(c, peer, volume)
 	if err != nil {
 		return errors.Join(err, rpc.WriteHelloReply(c, err))

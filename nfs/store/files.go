@@ -295,8 +295,8 @@ func (fs *files) remove(ino Ino) error {
 	f.freed = ino
 	fs.mu.Unlock()
 	for _, p := range []string{fs.path(ino), fs.sumPath(ino)} {
-		if err := os.Remove(p); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return err
+		if err := syscall.Unlink(p); err != nil && err != syscall.ENOENT { // most are missing, and os.Remove would try twice
+			return &os.PathError{Op: "remove", Path: p, Err: err}
 		}
 	}
 	return nil

@@ -51,7 +51,8 @@ func (t *Tunnel) Serve(ctx context.Context, l net.Listener) error {
 		case errors.Is(err, ErrLocal):
 			t.Local(ctx, c, volume)
 		case err == nil:
-			splice(ctx, c, up) // includes the server's reply to the hello line
+			rpc.MakeRoom(c)
+			splice(ctx, rawio.Adopt(c), up) // includes the server's reply to the hello line
 		}
 	})
 }
