@@ -3,10 +3,10 @@ package mount
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -171,27 +171,31 @@ type measure struct {
 	run  func(b *testing.B, dir string) float64
 }
 
-var measures = []measure{
-	{"fsync", func(b *testing.B, dir string) float64 {
+// writes measures n writes of a size and an fsync, at the end of a file or always at its beginning.
+func writes(n, size int, grow bool) func(*testing.B, string) float64 {
+	return func(b *testing.B, dir string) float64 {
 		f := create(b, dir)
+		defer os.Remove(f.Name())
 		defer f.Close()
-		buf := make([]byte, 4096)
-		return rate(b, func() error { _, err := f.WriteAt(buf, 0); return errors.Join(err, f.Sync()) })
-	}},
-	{"write", func(b *testing.B, dir string) float64 {
-		f := create(b, dir)
-		defer f.Close()
-		buf := make([]byte, 1<<20)
-		return rate(b, func() error {
-			_, err := f.Seek(0, io.SeekStart)
-			for range 32 {
-				if _, werr := f.Write(buf); werr != nil {
-					err = werr
-				}
+		buf, off := make([]byte, size), int64(0)
+		return rate(b, func() (err error) {
+			if !grow {
+				off = 0
+			}
+			for i := 0; i < n && err == nil; i++ {
+				_, err = f.WriteAt(buf, off)
+				off += int64(size)
 			}
 			return errors.Join(err, f.Sync())
 		})
-	}},
+	}
+}
+
+var measures = []measure{
+	{"fsync", writes(1, 4<<10, false)},
+	{"append-fsync", writes(1, 4<<10, true)},
+	{"write", writes(32, 1<<20, false)},
+	{"append-write", writes(32, 1<<20, true)},
 	{"read", func(b *testing.B, dir string) float64 { // of several files, since it matters where their pages are in memory
 		buf := make([]byte, 8<<20)
 		var files []*os.File
@@ -240,6 +244,13 @@ var measures = []measure{
 			_, err = os.Stat(dir + "/name")
 			return errors.Join(err, os.Remove(dir+"/name"))
 		})
+	}},
+	{"path", func(b *testing.B, dir string) float64 {
+		dir += "/vendor/maker/package/src"
+		if err := os.MkdirAll(dir, 0o755); err != nil {
+			b.Fatal(err)
+		}
+		return rate(b, func() error { _, err := os.Stat(dir); return err })
 	}},
 }
 
@@ -296,9 +307,9 @@ func rateFor(b *testing.B, lasts time.Duration, do func() error) float64 {
 }
 
 // compare reports the rates of directories as parts of that of the first one, with a benchmark for each measure. It
-// takes the median of three measurements, in turn, since the disk's speed changes. An emulated processor has time for one.
+// takes the median of five measurements, in turn, since the disk's speed changes. An emulated processor has time for one.
 func compare(b *testing.B, measures []measure, names, dirs []string) {
-	rounds := 3
+	rounds := 5
 	if kernelClient {
 		rounds = 1
 	}
@@ -344,6 +355,19 @@ func BenchmarkVolume(b *testing.B) {
 		b.Fatal(err)
 	}
 	compare(b, allMeasures(), []string{"directory", "one-host", "two-hosts"}, dirs)
+}
+
+// BenchmarkVolumeOnBusyMachine is BenchmarkVolume for small requests of one host, while other programs use all processors.
+func BenchmarkVolumeOnBusyMachine(b *testing.B) {
+	dirs := []string{b.TempDir(), newVolume(b).mount(1)}
+	for range runtime.NumCPU() {
+		busy := exec.CommandContext(b.Context(), "sh", "-c", "while :; do :; done")
+		busy.SysProcAttr = &unix.SysProcAttr{Pdeathsig: unix.SIGKILL}
+		must(b, busy.Start())
+		b.Cleanup(func() { busy.Wait() })
+	}
+	small := slices.DeleteFunc(slices.Clone(measures), func(m measure) bool { return m.name != "fsync" && m.name != "SQLite" })
+	compare(b, small, []string{"directory", "one-host"}, dirs)
 }
 
 // allMeasures returns measures and those of programs.

@@ -12,11 +12,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
+	"strings"
+	"sync"
+	"syscall"
 	"testing"
 	"time"
 
 	"appliance/raft/needs"
+	"appliance/raft/rawio"
 
 	"appliance/nfs/copies"
 	"appliance/nfs/server"
@@ -40,6 +43,10 @@ func TestMain(m *testing.M) {
 	}
 	if dir := os.Getenv(serverEnv); dir != "" {
 		fmt.Fprintln(os.Stderr, runServer(dir))
+		os.Exit(1)
+	}
+	if dir := os.Getenv(copyEnv); dir != "" {
+		fmt.Fprintln(os.Stderr, runCopy(dir))
 		os.Exit(1)
 	}
 	os.Exit(m.Run())
@@ -126,16 +133,19 @@ func (v *volume) later(n int) (mount func() string) {
 	}
 }
 
-func runServer(dir string) error {
+func serverOptions() server.Options {
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	o := server.Options{Log: log, Lease: 5 * time.Second, Grace: 10 * time.Second, Reserve: 8 << 20, Checkpoint: 8 << 20}
 	if os.Getenv(benchEnv) != "" {
 		o.Checkpoint = 0
 	}
-	n, _ := strconv.Atoi(os.Getenv(copiesEnv)) // unset: none
-	t, err := openCopies(dir, n, &o)
-	if err != nil {
-		return err
+	return o
+}
+
+func runServer(dir string) error {
+	o, t := serverOptions(), server.Term{Wanted: strings.Fields(os.Getenv(copiesEnv))}
+	if len(t.Wanted) > 0 {
+		o.Copies = toCopies
 	}
 	s, err := server.Open(filepath.Join(dir, "volumes"), o)
 	if err != nil {
@@ -144,7 +154,7 @@ func runServer(dir string) error {
 	if len(s.Volumes()) == 0 {
 		err = s.CreateVolume("notes", server.VolumeOptions{Mode: 0o777})
 	}
-	if err == nil && n > 0 {
+	if err == nil && len(t.Wanted) > 0 {
 		err = s.Lead("notes", t)
 	}
 	if err != nil {
@@ -168,52 +178,87 @@ func runServer(dir string) error {
 // benchEnv is set for benchmarks, whose checkpoints are as rare as usual.
 const benchEnv = "APPLIANCE_TEST_VOLUME_BENCH"
 
-// copiesEnv is the number of copies that the volume server keeps of its volume.
+// copiesEnv has the addresses of the processes with copies, for the volume server.
 const copiesEnv = "APPLIANCE_TEST_VOLUME_COPIES"
 
-// openCopies opens n other servers for copies, all on the same disk and in this process.
-func openCopies(dir string, n int, o *server.Options) (t server.Term, err error) {
-	others := map[string]*server.Server{}
-	for i := range n {
-		node := fmt.Sprint("copy", i)
-		c := *o
-		c.Copies = func(string) copies.Config { return copies.Config{} } // it leads no volume
-		if others[node], err = server.Open(filepath.Join(dir, node), c); err != nil {
-			return t, err
+// copyEnv makes the test binary keep a copy in a directory. Its listener is the first extra file.
+const copyEnv = "APPLIANCE_TEST_VOLUME_COPY"
+
+func runCopy(dir string) error {
+	o := serverOptions()
+	o.Copies = func(string) copies.Config { return copies.Config{} } // it leads no volume
+	s, err := server.Open(dir, o)
+	if err != nil {
+		return err
+	}
+	l, err := net.FileListener(os.NewFile(3, "listener"))
+	if err != nil {
+		return err
+	}
+	for {
+		c, err := l.Accept()
+		if err != nil {
+			return err
 		}
-		t.Wanted = append(t.Wanted, node)
+		go s.Receive(rawio.NewConn(c), "primary", "notes")
 	}
-	if n == 0 {
-		return t, nil
+}
+
+// startCopy starts a process that keeps a copy on the same disk, and returns its address.
+func (v *volume) startCopy(n int) string {
+	l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		v.t.Fatal(err)
 	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	o.Copies = func(volume string) copies.Config {
-		return copies.Config{
-			Record: func(context.Context, []string) error { return nil },
-			Dial: func(ctx context.Context, node string) (net.Conn, error) {
-				out, err := net.Dial("tcp", l.Addr().String())
-				if err != nil {
-					return nil, err
-				}
-				in, err := l.Accept()
-				if err != nil {
-					return nil, err
-				}
-				go others[node].Receive(in, "primary", volume)
-				return out, nil
-			},
-		}
+	defer l.Close()
+	f, err := l.File()
+	if err != nil {
+		v.t.Fatal(err)
 	}
-	return t, err
+	defer f.Close()
+	cmd := v.command(copyEnv + "=" + filepath.Join(v.dir, fmt.Sprint("copy", n)))
+	cmd.ExtraFiles, cmd.Stderr, cmd.SysProcAttr = []*os.File{f}, os.Stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := cmd.Start(); err != nil {
+		v.t.Fatal(err)
+	}
+	kill := sync.OnceFunc(func() {
+		cmd.Process.Kill()
+		cmd.Wait()
+	})
+	v.t.Cleanup(kill)
+	v.killCopies = append(v.killCopies, kill)
+	return l.Addr().String()
+}
+
+// toCopies has a server ship its log to nodes whose names are their addresses.
+func toCopies(string) copies.Config {
+	return copies.Config{
+		Record: func(context.Context, []string) error { return nil },
+		Dial: func(_ context.Context, node string) (net.Conn, error) {
+			c, err := net.Dial("tcp", node)
+			return rawio.NewConn(c), err // as package wire does
+		},
+	}
+}
+
+// command returns the test binary with more variables in its environment.
+func (v *volume) command(env ...string) *exec.Cmd {
+	cmd := exec.Command("/proc/self/exe")
+	cmd.Env = append(os.Environ(), env...)
+	if _, ok := v.t.(*testing.B); ok {
+		cmd.Env = append(cmd.Env, benchEnv+"=1")
+	}
+	return cmd
 }
 
 // volume is a server process with any number of mounts.
 type volume struct {
-	t      testing.TB
-	dir    string
-	copies int
-	in     io.Writer // of the supervisor
-	out    *bufio.Reader
+	t          testing.TB
+	dir        string
+	copies     []string // their addresses
+	killCopies []func()
+	in         io.Writer // of the supervisor
+	out        *bufio.Reader
 }
 
 func newVolume(t testing.TB) *volume { return newCopiedVolume(t, 0) }
@@ -228,7 +273,10 @@ func newCopiedVolume(t testing.TB, copies int) *volume {
 
 func startVolume(t testing.TB, dir string, copies int) *volume {
 	t.Helper()
-	v := &volume{t: t, dir: dir, copies: copies}
+	v := &volume{t: t, dir: dir}
+	for n := range copies {
+		v.copies = append(v.copies, v.startCopy(n))
+	}
 	v.supervisor()
 	v.start()
 	return v
@@ -237,11 +285,7 @@ func startVolume(t testing.TB, dir string, copies int) *volume {
 // supervisor starts the process that starts the server.
 func (v *volume) supervisor() {
 	v.t.Helper()
-	cmd := exec.Command("/proc/self/exe")
-	cmd.Env = append(os.Environ(), superviseEnv+"=1", serverEnv+"="+v.dir, copiesEnv+"="+strconv.Itoa(v.copies))
-	if _, ok := v.t.(*testing.B); ok {
-		cmd.Env = append(cmd.Env, benchEnv+"=1")
-	}
+	cmd := v.command(superviseEnv+"=1", serverEnv+"="+v.dir, copiesEnv+"="+strings.Join(v.copies, " "))
 	logf, err := os.OpenFile(filepath.Join(v.dir, "server.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		v.t.Fatal(err)

@@ -48,6 +48,9 @@ func TestLargeWritesReachAllCopies(t *testing.T) {
 		t.Fatal(err)
 	}
 	v.kill()
+	for _, kill := range v.killCopies {
+		kill()
+	}
 	for _, node := range []string{"volumes", "copy0", "copy1"} {
 		s, err := store.Open(filepath.Join(v.dir, node, "notes", "store"), store.Options{})
 		if err != nil {
