@@ -25,10 +25,8 @@ type device struct {
 	large   chan struct{} // one for each large buffer that has a request or waits for one
 	idle    atomic.Int32  // goroutines that wait for requests
 	running sync.WaitGroup
-
-	start    time.Time
-	answered atomic.Int64 // when the last request was answered, in nanoseconds since start
-	soon     atomic.Bool  // the next one came soon after that
+	pace    pace
+	changed func() // see walks.changed
 
 	ended chan struct{} // closed when the file system is not mounted any more
 	once  sync.Once
@@ -55,8 +53,7 @@ const (
 	smallRequest = 16 << 10 // and smaller ones do not keep their buffer
 	headers      = 4 << 10  // more than the kernel and the handler need besides data
 	maxIdle      = 4
-	maxInflight  = 16                    // large requests, each of which needs proto.MaxIO bytes
-	lookTime     = 40 * time.Microsecond // for which the process looks for the next request before it goes to sleep
+	maxInflight  = 16 // large requests, each of which needs proto.MaxIO bytes
 )
 
 // mountFUSE mounts a file system, and answers its requests.
@@ -70,7 +67,8 @@ func mountFUSE(fs *fileSystem, target string, o *fuse.MountOptions) (*device, er
 		unix.Close(fd)
 		return nil, err
 	}
-	d := &device{handler: fuse.NewProtocolServer(fs, o), large: make(chan struct{}, maxInflight), ended: make(chan struct{}), start: time.Now()}
+	d := &device{handler: fuse.NewProtocolServer(fs, o), large: make(chan struct{}, maxInflight), ended: make(chan struct{}),
+		pace: pace{crowded: crowded}, changed: fs.walks.changed}
 	f := os.NewFile(uintptr(fd), "/dev/fuse") // after the mount: before, the kernel does not tell a poller of requests
 	if d.conn.RawConn, err = f.SyscallConn(); err != nil {
 		return nil, err
@@ -118,7 +116,6 @@ func (d *device) serve() {
 			d.running.Go(d.serve)
 		}
 		d.answer(request)
-		d.answered.Store(int64(time.Since(d.start)))
 		if small != nil {
 			smallBuffers.Put(small)
 		} else {
@@ -136,17 +133,15 @@ func (d *device) release(b *[]byte) {
 	<-d.large
 }
 
-// read returns an error when the file system has been unmounted. If the last request came soon after an answer, it looks for
-// the next one for a moment, since it takes longer to go to sleep and to wake up.
+// read returns an error when the file system has been unmounted.
 func (d *device) read(b []byte) (n int, err error) {
-	if until := d.start.Add(time.Duration(d.answered.Load()) + lookTime); d.soon.Load() && time.Now().Before(until) {
+	if until, ok := d.pace.look(); ok {
 		if n, err = d.conn.Try(b, until); err == nil {
 			return n, nil
 		}
 	}
 	for {
 		if n, err = d.conn.Read(b); err != syscall.ENOENT { // the request was interrupted
-			d.soon.Store(time.Since(d.start)-time.Duration(d.answered.Load()) < 2*lookTime)
 			return n, err
 		}
 	}
@@ -162,10 +157,15 @@ func (d *device) answer(request []byte) {
 	if (head.Opcode == opRead || head.Opcode == opReaddir) && (*fuse.ReadIn)(unsafe.Pointer(&request[0])).Size > smallRequest {
 		pool = &largeBuffers
 	}
+	d.pace.arrived(len(request) > smallRequest || head.Opcode == opRead && pool == &largeBuffers)
+	defer d.pace.answered()
 	b := pool.Get().(*[]byte)
 	defer pool.Put(b)
 	out := *b
 	n, st := d.handler.HandleRequest([][]byte{request}, [][]byte{out})
+	if head.Opcode != opLookup && head.Opcode != opGetattr {
+		d.changed()
+	}
 	if st != fuse.OK {
 		*(*fuse.OutHeader)(unsafe.Pointer(&out[0])) = fuse.OutHeader{Length: 16, Status: -int32(st), Unique: head.Unique}
 		n = 16
@@ -177,8 +177,10 @@ func (d *device) answer(request []byte) {
 	}
 }
 
-// The only requests with long replies.
+// Opcodes of linux/fuse.h. Only opRead and opReaddir have long replies.
 const (
+	opLookup  = 1
+	opGetattr = 3
 	opRead    = 15
 	opReaddir = 28
 )

@@ -1,8 +1,8 @@
 package mount
 
 import (
-	"fmt"
 	"slices"
+	"strconv"
 	"syscall"
 
 	"appliance/nfs/client"
@@ -270,8 +270,8 @@ func (fs *fileSystem) Release(cancel <-chan struct{}, in *fuse.ReleaseIn) {
 	h.f.Close(w)
 }
 
-func recordOwner(o uint64) string { return fmt.Sprintf("fcntl-%x", o) }
-func flockOwner(o uint64) string  { return fmt.Sprintf("flock-%x", o) }
+func recordOwner(o uint64) string { return "fcntl-" + strconv.FormatUint(o, 16) }
+func flockOwner(o uint64) string  { return "flock-" + strconv.FormatUint(o, 16) }
 
 // lockArgs converts a lock request. flock(2) locks one byte that fcntl(2) locks cannot reach, so
 // that both kinds are independent, as on a local file system. A kernel NFS client, which implements
