@@ -109,7 +109,7 @@ chaos: build ## break a lab on purpose in every way of the short set and check w
 	$(ROOT) timeout --foreground --signal=INT --kill-after=60 600 bin/appliance chaos run short --seed $(SEED)
 
 # One round of the scenario has four losses, and counts as 16 s.
-chaos-volumes: build ## lose the master of volumes 100 times under load, and print lost writes and stalls (root; 12 to 18 minutes)
+chaos-volumes: build ## lose the master of volumes 100 times under load, and print lost writes and stalls (root; 9 to 18 minutes)
 	$(ROOT) bin/appliance chaos run volume-lost --for 400s --seed $(SEED)
 
 # Not in the short set: they measure tenths of a second, so the machine must have nothing else to do.
