@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"sync"
 	"syscall"
 	"testing"
@@ -230,5 +231,27 @@ func TestContainerThatHasLostItsMount(t *testing.T) {
 	defer v.start()
 	if old, now := s.LostBy(container.Process.Pid), s.LostBy(os.Getpid()); !old || now {
 		t.Errorf("after a new mount the old one is lost: %v, the new one: %v", old, now)
+	}
+}
+
+// A thread sees each change of either host at once, also right after a system call that ends with a lookup.
+func TestAttributesAreNeverOld(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	hosts := []string{v.mount(1), v.mount(2)}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	must(t, os.Mkdir(hosts[1]+"/d", 0o755))
+	for i := range 400 {
+		fd, err := unix.Open(hosts[0]+"/d", unix.O_PATH|unix.O_CLOEXEC, 0)
+		must(t, err)
+		must(t, os.Chown(hosts[i%2]+"/d", i, i))
+		var byFD, byName unix.Stat_t
+		must(t, unix.Fstat(fd, &byFD))
+		must(t, unix.Stat(hosts[0]+"/d", &byName))
+		must(t, unix.Close(fd))
+		if int(byFD.Uid) != i || int(byName.Uid) != i {
+			t.Fatalf("the owner is %d and %d, not %d", byFD.Uid, byName.Uid, i)
+		}
 	}
 }

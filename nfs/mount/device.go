@@ -26,7 +26,6 @@ type device struct {
 	idle    atomic.Int32  // goroutines that wait for requests
 	running sync.WaitGroup
 	pace    pace
-	changed func() // see walks.changed
 
 	ended chan struct{} // closed when the file system is not mounted any more
 	once  sync.Once
@@ -67,8 +66,7 @@ func mountFUSE(fs *fileSystem, target string, o *fuse.MountOptions) (*device, er
 		unix.Close(fd)
 		return nil, err
 	}
-	d := &device{handler: fuse.NewProtocolServer(fs, o), large: make(chan struct{}, maxInflight), ended: make(chan struct{}),
-		pace: pace{crowded: crowded}, changed: fs.walks.changed}
+	d := &device{handler: fuse.NewProtocolServer(fs, o), large: make(chan struct{}, maxInflight), ended: make(chan struct{}), pace: pace{crowded: crowded}}
 	f := os.NewFile(uintptr(fd), "/dev/fuse") // after the mount: before, the kernel does not tell a poller of requests
 	if d.conn.RawConn, err = f.SyscallConn(); err != nil {
 		return nil, err
@@ -163,9 +161,6 @@ func (d *device) answer(request []byte) {
 	defer pool.Put(b)
 	out := *b
 	n, st := d.handler.HandleRequest([][]byte{request}, [][]byte{out})
-	if head.Opcode != opLookup && head.Opcode != opGetattr {
-		d.changed()
-	}
 	if st != fuse.OK {
 		*(*fuse.OutHeader)(unsafe.Pointer(&out[0])) = fuse.OutHeader{Length: 16, Status: -int32(st), Unique: head.Unique}
 		n = 16
@@ -177,10 +172,8 @@ func (d *device) answer(request []byte) {
 	}
 }
 
-// Opcodes of linux/fuse.h. Only opRead and opReaddir have long replies.
+// The only requests with long replies.
 const (
-	opLookup  = 1
-	opGetattr = 3
 	opRead    = 15
 	opReaddir = 28
 )

@@ -24,7 +24,6 @@ type fileSystem struct {
 	fuse.RawFileSystem
 	c      *client.Client
 	kernel *device // for messages to it
-	walks  walks
 
 	mu     sync.Mutex
 	root   proto.Attr // last attributes of the root from the server
@@ -142,13 +141,6 @@ func (fs *fileSystem) fh(ino uint64) ([]byte, bool) {
 	return n.fh, true
 }
 
-func (fs *fileSystem) isOpen(ino uint64) bool {
-	fs.mu.Lock()
-	defer fs.mu.Unlock()
-	n := fs.nodes[ino]
-	return n != nil && n.opens > 0
-}
-
 // enter counts one more reference of the kernel to a node.
 func (fs *fileSystem) enter(a *proto.Attr, out *fuse.EntryOut) {
 	fill(a, &out.Attr)
@@ -205,7 +197,6 @@ func (fs *fileSystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name stri
 	if !ok {
 		return fuse.Status(syscall.ESTALE)
 	}
-	begun := fs.walks.begin()
 	a, err := fs.lookup(wait(cancel, h), h.Pid, dir, name)
 	if st := statusIn(h.NodeId, err); st == fuse.ENOENT && fs.valid() > 0 {
 		out.SetEntryTimeout(fs.valid()) // the kernel keeps that there is none
@@ -213,9 +204,7 @@ func (fs *fileSystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name stri
 	} else if err != nil {
 		return st
 	}
-	if fs.enter(&a, out); fs.valid() == 0 {
-		fs.walks.found(h.Pid, begun, a)
-	}
+	fs.enter(&a, out)
 	return fuse.OK
 }
 
@@ -224,11 +213,7 @@ func (fs *fileSystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *f
 	if !ok {
 		return fuse.Status(syscall.ESTALE)
 	}
-	a, ok := fs.walks.take(in.Pid, in.NodeId)
-	if ok && !fs.isOpen(in.NodeId) { // else it may be for a descriptor, in a later system call
-		fill(&a, &out.Attr)
-		return fuse.OK
-	}
+	var a proto.Attr
 	var err error
 	if in.NodeId == fuse.FUSE_ROOT_ID {
 		a, err = fs.rootAttr()
