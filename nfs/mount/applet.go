@@ -17,7 +17,6 @@ import (
 	"appliance/nfs/client"
 	"appliance/nfs/proto"
 	"appliance/nfs/rpc"
-	"appliance/raft/rawio"
 	"appliance/raft/trim"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -173,8 +172,7 @@ func (s Spec) dial(ctx context.Context) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	rpc.MakeRoom(c)
-	c = rawio.Adopt(c)
+	c = rpc.Adopt(c)
 	if d, ok := ctx.Deadline(); ok {
 		c.SetDeadline(d)
 	}

@@ -25,7 +25,7 @@ type device struct {
 	large   chan struct{} // one for each large buffer that has a request or waits for one
 	idle    atomic.Int32  // goroutines that wait for requests
 	running sync.WaitGroup
-	pace    pace
+	polling busyPoll
 
 	ended chan struct{} // closed when the file system is not mounted any more
 	once  sync.Once
@@ -66,7 +66,7 @@ func mountFUSE(fs *fileSystem, target string, o *fuse.MountOptions) (*device, er
 		unix.Close(fd)
 		return nil, err
 	}
-	d := &device{handler: fuse.NewProtocolServer(fs, o), large: make(chan struct{}, maxInflight), ended: make(chan struct{}), pace: pace{crowded: crowded}}
+	d := &device{handler: fuse.NewProtocolServer(fs, o), large: make(chan struct{}, maxInflight), ended: make(chan struct{}), polling: busyPoll{crowded: crowded}}
 	f := os.NewFile(uintptr(fd), "/dev/fuse") // after the mount: before, the kernel does not tell a poller of requests
 	if d.conn.RawConn, err = f.SyscallConn(); err != nil {
 		return nil, err
@@ -133,7 +133,7 @@ func (d *device) release(b *[]byte) {
 
 // read returns an error when the file system has been unmounted.
 func (d *device) read(b []byte) (n int, err error) {
-	if until, ok := d.pace.look(); ok {
+	if until, ok := d.polling.poll(); ok {
 		if n, err = d.conn.Try(b, until); err == nil {
 			return n, nil
 		}
@@ -155,8 +155,8 @@ func (d *device) answer(request []byte) {
 	if (head.Opcode == opRead || head.Opcode == opReaddir) && (*fuse.ReadIn)(unsafe.Pointer(&request[0])).Size > smallRequest {
 		pool = &largeBuffers
 	}
-	d.pace.arrived(len(request) > smallRequest || head.Opcode == opRead && pool == &largeBuffers)
-	defer d.pace.answered()
+	d.polling.arrived(len(request) > smallRequest || head.Opcode == opRead && pool == &largeBuffers)
+	defer d.polling.answered()
 	b := pool.Get().(*[]byte)
 	defer pool.Put(b)
 	out := *b

@@ -166,12 +166,16 @@ func runServer(dir string) error {
 	if err != nil {
 		return err
 	}
+	return acceptAll(l, func(c net.Conn) { s.Serve(context.Background(), c, "test") })
+}
+
+func acceptAll(l net.Listener, serve func(net.Conn)) error {
 	for {
 		c, err := l.Accept()
 		if err != nil {
 			return err
 		}
-		go s.Serve(context.Background(), c, "test")
+		go serve(c)
 	}
 }
 
@@ -195,13 +199,7 @@ func runCopy(dir string) error {
 	if err != nil {
 		return err
 	}
-	for {
-		c, err := l.Accept()
-		if err != nil {
-			return err
-		}
-		go s.Receive(rawio.NewConn(c), "primary", "notes")
-	}
+	return acceptAll(l, func(c net.Conn) { s.Receive(rawio.NewConn(c), "primary", "notes") })
 }
 
 // startCopy starts a process that keeps a copy on the same disk, and returns its address.

@@ -11,6 +11,7 @@ import (
 
 	"appliance/nfs/buffer"
 	"appliance/nfs/xdr"
+	"appliance/raft/rawio"
 
 	"golang.org/x/sys/unix"
 )
@@ -204,9 +205,15 @@ func DecodeReply(d *xdr.Decoder) (xid uint32, err error) {
 	return xid, d.Err()
 }
 
-// MakeRoom lets a unix socket take the largest record at once, whatever net.core.wmem_max is. Otherwise both ends wake
+// Adopt is rawio.Adopt for a connection with records: only the result may be used and closed from now on.
+func Adopt(c net.Conn) net.Conn {
+	makeRoom(c)
+	return rawio.Adopt(c)
+}
+
+// makeRoom lets a unix socket take the largest record at once, whatever net.core.wmem_max is. Otherwise both ends wake
 // each other five times for it, which only takes longer. It does nothing to other connections, or without CAP_NET_ADMIN.
-func MakeRoom(c net.Conn) {
+func makeRoom(c net.Conn) {
 	u, ok := c.(*net.UnixConn)
 	if !ok {
 		return

@@ -26,7 +26,6 @@ import (
 	"appliance/nfs/rpc"
 	"appliance/nfs/store"
 	"appliance/raft/durable"
-	"appliance/raft/rawio"
 )
 
 // Errors of the volume API. Each is wrapped with the volume's name.
@@ -341,8 +340,7 @@ func (s *Server) Serve(ctx context.Context, c net.Conn, peer string) error {
 
 // Accept is Serve for a connection whose hello line has been read.
 func (s *Server) Accept(ctx context.Context, c net.Conn, peer, volume string) error {
-	rpc.MakeRoom(c)
-	c = rawio.Adopt(c)
+	c = rpc.Adopt(c)
 	defer c.Close()
 	c.SetDeadline(time.Now().Add(helloTimeout))
 	x, err := s.admit(c, peer, volume)

@@ -51,8 +51,7 @@ func (t *Tunnel) Serve(ctx context.Context, l net.Listener) error {
 		case errors.Is(err, ErrLocal):
 			t.Local(ctx, c, volume)
 		case err == nil:
-			rpc.MakeRoom(c)
-			splice(ctx, rawio.Adopt(c), up) // includes the server's reply to the hello line
+			splice(ctx, rpc.Adopt(c), up) // includes the server's reply to the hello line
 		}
 	})
 }
@@ -123,6 +122,5 @@ func splice(ctx context.Context, a, b net.Conn) {
 
 // forward copies until either connection ends.
 func forward(to, from net.Conn) {
-	rpc.MakeRoom(to)
 	_, _ = io.CopyBuffer(rawio.NewConn(to), rawio.NewConn(from), make([]byte, spliceSize))
 }

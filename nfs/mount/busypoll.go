@@ -12,52 +12,52 @@ import (
 )
 
 const (
-	lookTime    = 100 * time.Microsecond // for which the process looks for the next request after an answer
-	sampleEvery = 32                     // looks between two counts of runnable threads
-	minSoon     = 5                      // of the last 8 requests that must have come within lookTime
+	pollTime    = 100 * time.Microsecond // for which the process polls for the next request after an answer
+	sampleEvery = 32                     // polls between two counts of runnable threads
+	minSoon     = 5                      // of the last 8 requests that must have come within pollTime
 	minBusy     = 7                      // of the last 8 counts that mean a busy machine; the volume's own threads cause some
 )
 
-// pace decides whether the process looks for the next request for a moment, instead of going to sleep and being woken.
+// busyPoll decides whether the process polls for the next request for a moment, instead of going to sleep and being woken.
 // That saves time if requests follow each other quickly, and a processor is idle. On a busy machine it takes the processor
 // from the program that would send the request. Safe for concurrent use.
-type pace struct {
+type busyPoll struct {
 	crowded func() bool // whether threads wait for a processor
 
 	mu         sync.Mutex
 	last       time.Time // of the last answer
 	soon, busy uint8     // one bit for each of the last requests, and of the last results of crowded
-	pending    int       // requests without an answer; a look would delay their replies from the server
-	looks      uint
+	pending    int       // requests without an answer; a poll would delay their replies from the server
+	polls      uint
 }
 
-// arrived notes that a request has been read. A large one leaves work for other goroutines, which cannot run during a look.
-func (p *pace) arrived(large bool) {
+// arrived notes that a request has been read. A large one leaves work for other goroutines, which cannot run during a poll.
+func (p *busyPoll) arrived(large bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.pending++
-	p.soon = shiftIn(p.soon, !large && time.Since(p.last) < lookTime)
+	p.soon = shiftIn(p.soon, !large && time.Since(p.last) < pollTime)
 }
 
 // answered is called once after each arrived.
-func (p *pace) answered() {
+func (p *busyPoll) answered() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.pending--
 	p.last = time.Now()
 }
 
-// look reports whether to look now, and until when.
-func (p *pace) look() (until time.Time, ok bool) {
+// poll reports whether to poll now, and until when.
+func (p *busyPoll) poll() (until time.Time, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.pending > 0 || bits.OnesCount8(p.soon) < minSoon || time.Since(p.last) >= lookTime {
+	if p.pending > 0 || bits.OnesCount8(p.soon) < minSoon || time.Since(p.last) >= pollTime {
 		return until, false
 	}
-	if p.looks++; p.looks%sampleEvery == 0 {
+	if p.polls++; p.polls%sampleEvery == 0 {
 		p.busy = shiftIn(p.busy, p.crowded())
 	}
-	return p.last.Add(lookTime), bits.OnesCount8(p.busy) < minBusy
+	return p.last.Add(pollTime), bits.OnesCount8(p.busy) < minBusy
 }
 
 func shiftIn(history uint8, yes bool) uint8 {

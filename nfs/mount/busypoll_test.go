@@ -6,39 +6,39 @@ import (
 	"time"
 )
 
-func TestProcessLooksOnlyWhereThatHelps(t *testing.T) {
+func TestProcessPollsOnlyWhereThatHelps(t *testing.T) {
 	for _, tc := range []struct {
 		name                    string
 		pause                   time.Duration
 		large, crowded, waiting bool
 	}{
-		{name: "slow program", pause: lookTime},
+		{name: "slow program", pause: pollTime},
 		{name: "large requests", large: true},
 		{name: "busy machine", crowded: true},
 		{name: "a request waits for the server", waiting: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			p := pace{crowded: func() bool { return tc.crowded }}
-			looks := func() (ok bool) {
+			p := busyPoll{crowded: func() bool { return tc.crowded }}
+			polls := func() (ok bool) {
 				for range 10 * sampleEvery {
 					time.Sleep(tc.pause)
 					p.arrived(tc.large)
 					p.answered()
-					_, ok = p.look()
+					_, ok = p.poll()
 				}
 				return ok
 			}
 			if tc.waiting {
 				p.arrived(false)
 			}
-			if looks() {
-				t.Errorf("%s: it looks", tc.name)
+			if polls() {
+				t.Errorf("%s: it polls", tc.name)
 			}
 			if tc.pause, tc.large, tc.crowded = 0, false, false; tc.waiting {
 				p.answered()
 			}
-			if !looks() {
-				t.Errorf("%s: it does not look again when that is over", tc.name)
+			if !polls() {
+				t.Errorf("%s: it does not poll again when that is over", tc.name)
 			}
 		})
 	}
