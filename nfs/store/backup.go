@@ -94,11 +94,10 @@ func (v *Volume) putLog(put Part) error {
 	if err != nil {
 		return err
 	}
-	first, size := v.wal.segment() // the file may be longer
 	for _, s := range segs {
-		limit := int64(math.MaxInt64)
-		if s.first == first {
-			limit = size
+		limit, known := v.wal.length(s)
+		if !known {
+			limit = math.MaxInt64
 		}
 		if err := putFile(put, s.path, limit); err != nil {
 			return err

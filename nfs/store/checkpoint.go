@@ -91,10 +91,11 @@ func (v *Volume) dropSegments(last uint64) error {
 		if i+1 == len(segs) || segs[i+1].first > last+1 {
 			continue
 		}
+		used, _ := v.wal.length(s)
 		st, err := os.Stat(s.path)
 		switch {
 		case err != nil:
-		case st.Size() >= v.o.Checkpoint && st.Size() <= 4*v.o.Checkpoint && v.DiskFree() > 16*uint64(st.Size()):
+		case used >= v.o.Checkpoint && used <= v.wal.limit+v.o.Checkpoint && v.hasRoomFor(st.Size()):
 			err = os.Rename(s.path, spare)
 		default:
 			if err = os.Remove(spare); err == nil || errors.Is(err, os.ErrNotExist) {
@@ -104,6 +105,7 @@ func (v *Volume) dropSegments(last uint64) error {
 		if err != nil {
 			return err
 		}
+		v.wal.dropped(s)
 	}
 	return nil
 }

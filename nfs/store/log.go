@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -61,6 +62,9 @@ type wal struct {
 	ship Shipper // nil: a single copy
 	open func(path string) (syncFile, error)
 
+	limit int64         // bytes of a segment
+	long  chan struct{} // gets a value when a segment grows beyond limit
+
 	mu      sync.Mutex
 	done    sync.Cond
 	f       syncFile
@@ -75,6 +79,7 @@ type wal struct {
 	bufLen  int
 	busy    bool // a leader is committing
 	err     error
+	older   map[uint64]int64 // bytes of the records of segments that it has closed, by their first LSN
 
 	writing atomic.Pointer[time.Time] // since when the disk has not answered; nil: it has
 }
@@ -85,7 +90,8 @@ func segmentPath(dir string, first uint64) string {
 
 // newWAL starts a fresh segment that begins with LSN next.
 func newWAL(dir string, next, epoch uint64, open func(string) (syncFile, error)) (*wal, error) {
-	w := &wal{dir: dir, open: open, epoch: epoch, next: next, first: next, written: next - 1, durable: next - 1}
+	w := &wal{dir: dir, open: open, epoch: epoch, next: next, first: next, written: next - 1, durable: next - 1,
+		long: make(chan struct{}, 1), older: map[uint64]int64{}}
 	w.done.L = &w.mu
 	var err error
 	w.f, err = w.startSegment(next)
@@ -212,7 +218,12 @@ func (w *wal) lead(sync bool) {
 	err := w.commit(b)
 	w.mu.Lock()
 	w.busy = false
-	w.segLen += int64(b.Bytes)
+	if w.segLen += int64(b.Bytes); w.segLen > w.limit && w.segLen-int64(b.Bytes) <= w.limit {
+		select {
+		case w.long <- struct{}{}:
+		default:
+		}
+	}
 	if err != nil && w.err == nil {
 		w.err = fmt.Errorf("%w: write-ahead log: %w; free or replace the disk, then restart", ErrFailed, err)
 	}
@@ -256,15 +267,27 @@ func (w *wal) rotate() (last uint64, err error) {
 		return 0, err
 	}
 	w.f.Close()
+	w.older[w.first] = w.segLen
 	w.f, w.first, w.segLen = f, w.next, 0
 	return w.next - 1, nil
 }
 
-// segment returns with which LSN the present segment begins, and the length of its records.
-func (w *wal) segment() (first uint64, size int64) {
+// length returns the bytes of the records in a segment, whose file may be longer. It knows none from before the start.
+func (w *wal) length(s segment) (n int64, known bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.first, w.segLen
+	if s.first == w.first {
+		return w.segLen, true
+	}
+	n, known = w.older[s.first]
+	return n, known
+}
+
+// dropped forgets the length of a segment.
+func (w *wal) dropped(s segment) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	delete(w.older, s.first)
 }
 
 // synced returns the LSN up to which all records are durable.
@@ -307,6 +330,7 @@ func (w *wal) close() error {
 	err := w.err
 	if w.err == nil {
 		w.err = errClosed
+		_ = os.Truncate(segmentPath(w.dir, w.first), w.segLen) // only to free disk space
 	}
 	w.done.Broadcast()
 	return errors.Join(err, w.f.Close())

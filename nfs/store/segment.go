@@ -64,22 +64,32 @@ func (o *osFile) Writev(bufs [][]byte) error {
 	if n == 0 {
 		return nil
 	}
-	if end := o.at + int64(n) + diskBlock; end > o.size && n < smallWrite {
-		if zeroed, err := o.f.WriteAt(zeros[:], o.size); err == nil { // else the disk is full: there may be room for the records
-			o.size += int64(zeroed)
-			if err := o.Sync(); err != nil {
-				return err
-			}
-		}
-	}
 	if o.direct != nil {
-		if err := o.writeBlocks(o.direct, bufs, n); !errors.Is(err, unix.EINVAL) { // else its blocks are larger
+		if err := o.write(o.direct, bufs, n); !errors.Is(err, unix.EINVAL) { // else its blocks are larger
 			return err
 		}
 		o.direct.Close()
 		o.direct = nil
 	}
-	return o.writeBlocks(o.f, bufs, n)
+	return o.write(o.f, bufs, n)
+}
+
+// write appends n bytes. A small batch that makes the file longer is followed by zeroAhead.
+func (o *osFile) write(to *os.File, bufs [][]byte, n int) error {
+	size := o.size
+	if err := o.writeBlocks(to, bufs, n); err != nil || o.size == size || n >= smallWrite {
+		return err
+	}
+	ahead, err := buffer.GetAligned(zeroAhead)
+	if err != nil {
+		return err
+	}
+	defer ahead.Free()
+	clear(ahead.B)
+	if _, err := to.WriteAt(ahead.B, o.size); err == nil { // else the disk is full, but had room for the records
+		o.size += zeroAhead
+	}
+	return nil
 }
 
 // writeBlocks appends n bytes, in whole blocks that are aligned in the file and in memory.
@@ -117,9 +127,8 @@ func wholeBlocks(n int) int { return (n + diskBlock - 1) &^ (diskBlock - 1) }
 
 func (o *osFile) Sync() error { return unix.Fdatasync(int(o.f.Fd())) }
 
-// Close removes what follows the last record. It does no harm if that fails.
+// Close leaves what follows the last record, since the file may be used again.
 func (o *osFile) Close() error {
-	_ = o.f.Truncate(o.at)
 	if o.direct != nil {
 		o.direct.Close()
 	}

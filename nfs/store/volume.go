@@ -27,6 +27,10 @@ const (
 	// DefaultCheckpoint is the log size after which there is a checkpoint.
 	DefaultCheckpoint = 64 << 20
 	checkpointPoll    = 200 * time.Millisecond
+	// A checkpoint writes all changed data again. So a fast writer gets one each checkpointPause, unless its log has
+	// longLog times the usual size before.
+	checkpointPause = time.Second
+	longLog         = 4
 	// checkpointEvery is the maximum time between a write and the next checkpoint, which computes its
 	// checksum.
 	checkpointEvery = 5 * time.Minute
@@ -99,7 +103,7 @@ func Open(dir string, o Options) (*Volume, error) {
 		unlockDir(lock)
 		return nil, fmt.Errorf("volume in %s: %w", dir, err)
 	}
-	v.files.log = v.wal
+	v.wal.limit, v.files.log = longLog*o.Checkpoint, v.wal
 	ctx, cancel := context.WithCancel(context.Background())
 	v.end = cancel
 	go v.background(ctx)
@@ -215,11 +219,11 @@ func (v *Volume) background(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
+		case <-v.wal.long:
 		}
 		v.emptyTrash()
 		v.catchUp(v.files.behind)
-		size := v.wal.size()
-		if (size > v.o.Checkpoint || size > 0 && time.Since(last) > checkpointEvery) && v.wal.failure() == nil {
+		if v.checkpointDue(time.Since(last)) && v.wal.failure() == nil {
 			last = time.Now()
 			err := v.Checkpoint()
 			if errors.Is(err, syscall.ENOSPC) { // the log is complete; the next checkpoint may succeed
@@ -230,6 +234,18 @@ func (v *Volume) background(ctx context.Context) {
 		}
 	}
 }
+
+// checkpointDue gets the time since the last one began.
+func (v *Volume) checkpointDue(since time.Duration) bool {
+	size := v.wal.size()
+	if size <= v.o.Checkpoint {
+		return size > 0 && since > checkpointEvery
+	}
+	return since > checkpointPause || size > v.wal.limit || !v.hasRoomFor(v.wal.limit)
+}
+
+// hasRoomFor reports whether so many bytes of log are a small part of the free space.
+func (v *Volume) hasRoomFor(log int64) bool { return v.DiskFree() > 16*uint64(log) }
 
 func (v *Volume) has(ino Ino) bool {
 	v.mu.RLock()

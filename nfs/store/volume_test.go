@@ -368,7 +368,7 @@ func TestDamagedMiddleIsRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b[len(b)/2] ^= 1
+	b[len(bytes.TrimRight(b, "\x00"))/2] ^= 1 // in the middle of its records
 	os.WriteFile(segs[0].path, b, 0o600)
 	if _, err := Open(dir, Options{}); err == nil {
 		t.Fatal("a volume with a gap in its log was opened")

@@ -1,0 +1,98 @@
+package store
+
+import (
+	"bytes"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A fast writer gets a checkpoint after a pause or a long log, whichever comes first, and sooner on a full disk.
+func TestWhenCheckpointsBegin(t *testing.T) {
+	const size = 256 << 10
+	for _, c := range []struct {
+		name         string
+		written      int
+		full         bool
+		notBy, ended time.Duration
+	}{
+		{"little", 1, false, checkpointEvery, checkpointEvery + checkpointPoll},
+		{"the usual size", size + 1, false, checkpointPause, checkpointPause + checkpointPoll},
+		{"the usual size, on a full disk", size + 1, true, 0, checkpointPoll},
+		{"a long log", longLog*size + 1, false, -1, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			v := open(t, t.TempDir(), Options{Checkpoint: size})
+			defer v.Close()
+			ino, began := create(t, v, "f"), time.Now()
+			put(t, v, ino, 0, make([]byte, c.written))
+			if c.full {
+				v.mu.Lock()
+				v.space.reserve = v.space.total
+				v.mu.Unlock()
+			}
+			doneBy := func(d time.Duration) bool {
+				time.Sleep(time.Until(began.Add(d)))
+				synctest.Wait()
+				return v.wal.size() == 0
+			}
+			if c.notBy >= 0 && doneBy(c.notBy) {
+				t.Errorf("%s: there is a checkpoint within %v", c.name, c.notBy)
+			}
+			if !doneBy(c.ended) {
+				t.Errorf("%s: there is no checkpoint within %v", c.name, c.ended)
+			}
+		})
+	}
+}
+
+// A segment keeps its disk space while it is used again. What is left in it gets into no backup, and is freed by Close.
+func TestRestOfAReusedSegment(t *testing.T) {
+	dir, old := t.TempDir(), bytes.Repeat([]byte("old data"), 32<<10)
+	v := open(t, dir, Options{Checkpoint: 64 << 10})
+	v.end() // no other checkpoints than these
+	<-v.stopped
+	ino := create(t, v, "f")
+	fill := func(data []byte) {
+		put(t, v, ino, 0, data)
+		if err := v.Checkpoint(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for range 3 {
+		fill(old)
+	}
+	fill(make([]byte, len(old)/3))
+	if st, err := os.Stat(filepath.Join(dir, spareName)); err != nil || st.Size() < int64(len(old)) {
+		t.Fatal("the spare segment has lost disk space", err)
+	}
+	logs := 0
+	err := v.Backup(func(name string, _ int64, r io.Reader) error {
+		if name == snapshotName {
+			fill([]byte("new"))
+			put(t, v, ino, 0, []byte("newer"))
+		}
+		got, err := io.ReadAll(r)
+		if strings.HasPrefix(name, "wal-") {
+			if logs++; bytes.Contains(got, old[:8]) {
+				t.Errorf("%s has old records", name)
+			}
+		}
+		return err
+	})
+	if err != nil || logs != 2 {
+		t.Fatalf("%d segments in the backup: %v", logs, err)
+	}
+	fill(old)
+	if err := v.Close(); err != nil {
+		t.Fatal(err)
+	}
+	segs, _ := segments(dir)
+	if st, err := os.Stat(segs[len(segs)-1].path); err != nil || st.Size() > 0 || len(v.wal.older) > 1 {
+		t.Errorf("the last segment is not empty, or lengths of others are left: %v, %v", err, v.wal.older)
+	}
+}
