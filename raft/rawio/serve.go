@@ -4,10 +4,7 @@ import (
 	"cmp"
 	"runtime"
 	"sync"
-	"sync/atomic"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // ReadRequest reads a request from a connection, and returns the function that answers it, which may take any time. more
@@ -67,13 +64,6 @@ func (s *server) setLed(led bool) (changed bool) {
 	return changed
 }
 
-const (
-	// lingerTime is how long the leader's thread sleeps in poll(2) for the next request.
-	lingerTime = 2 * time.Millisecond
-	// yieldEvery is half of the time slice of a goroutine. After that, Go 1.26 wakes other threads during its system calls.
-	yieldEvery = 5 * time.Millisecond
-)
-
 // lead answers requests until there is none, or another leader.
 func (s *server) lead() {
 	for yielded := time.Now(); s.linger(); {
@@ -102,19 +92,8 @@ func (s *server) lead() {
 	s.setLed(false)
 }
 
-// lingering counts threads in linger. Each keeps one of Go's processors for a while, so at most half of those are used for it.
-var lingering atomic.Int32
-
 // linger reports whether there is something to read, now or soon.
 func (s *socket) linger() (readable bool) {
-	var limit time.Duration
-	defer lingering.Add(-1)
-	if int(lingering.Add(1)) <= runtime.GOMAXPROCS(0)/2 {
-		limit = lingerTime
-	}
-	_ = s.raw.Control(func(fd uintptr) { // after an error, follow waits or ends
-		n, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, int(limit.Milliseconds()))
-		readable = n > 0
-	})
+	_ = s.raw.Control(func(fd uintptr) { readable = linger(fd) }) // after an error, follow waits or ends
 	return readable
 }

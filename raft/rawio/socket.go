@@ -17,16 +17,22 @@ import (
 // A unix socket then wakes this process only if a goroutine waits for it. In Go's poller it does so each time the peer has
 // read a message, since there is more room to write. That needs three more file descriptors; without them it stays there.
 func Adopt(c net.Conn) *Conn {
-	plain := NewConn(c)
-	if _, ok := c.(*net.UnixConn); !ok || plain.file.RawConn == nil {
+	if _, ok := c.(*net.UnixConn); !ok {
+		return NewConn(c)
+	}
+	return adopt(NewConn(c), nil)
+}
+
+func adopt(plain *Conn, reads *lingerer) *Conn {
+	if plain.file.RawConn == nil {
 		return plain
 	}
-	s := &socket{Conn: c}
+	s := &socket{Conn: plain.Conn, reads: reads}
 	if s.open(plain.file) != nil {
 		s.Close()
 		return plain
 	}
-	c.Close()
+	plain.Close()
 	return &Conn{Conn: s, file: File{rawSocket{s}}}
 }
 
@@ -36,6 +42,7 @@ type socket struct {
 	file          *os.File
 	raw           syscall.RawConn // of file
 	in, out, next watch           // for Read, Write and Serve
+	reads         *lingerer       // nil: Read waits in Go's poller at once
 }
 
 func (s *socket) open(from File) (err error) {
@@ -74,8 +81,14 @@ func (s *socket) SetWriteDeadline(t time.Time) error { return asNet(s.out.file.S
 type rawSocket struct{ *socket }
 
 func (s rawSocket) Control(f func(uintptr)) error    { return asNet(s.raw.Control(f)) }
-func (s rawSocket) Read(f func(uintptr) bool) error  { return s.in.until(f, false) }
 func (s rawSocket) Write(f func(uintptr) bool) error { return s.out.until(f, true) }
+
+func (s rawSocket) Read(f func(uintptr) bool) error {
+	if s.reads != nil {
+		return s.in.until(s.reads.around(f), true)
+	}
+	return s.in.until(f, false)
+}
 
 // asNet returns an error of a file's poller as package net has it.
 func asNet(err error) error {

@@ -37,6 +37,42 @@ func TestAdoptedSocketIsAConnection(t *testing.T) {
 	})
 }
 
+func TestLingeringSocketIsAConnection(t *testing.T) {
+	nettest.TestConn(t, func() (c1, c2 net.Conn, stop func(), err error) {
+		a, b := lingering(t)
+		return a, b, func() { a.Close(); b.Close() }, nil
+	})
+}
+
+func lingering(t *testing.T) (a, b *rawio.Conn) {
+	c, d := pair(t)
+	a, b = rawio.Linger(c), rawio.Linger(d)
+	t.Cleanup(func() { a.Close(); b.Close() })
+	if a.Conn == c.Conn {
+		t.Fatal("the socket is still in Go's poller")
+	}
+	return a, b
+}
+
+// No message is missed, whether it comes before its reader, while that lingers, or after it has gone to Go's poller.
+func TestLingeringReaderGetsEveryMessage(t *testing.T) {
+	client, server := lingering(t)
+	var echoing sync.WaitGroup
+	defer echoing.Wait()
+	defer client.Close()
+	echoing.Go(func() { _, _ = io.Copy(server, server) })
+	for i := range 1500 {
+		for began, pause := time.Now(), rand.N(time.Microsecond<<rand.N(14)); time.Since(began) < pause; {
+		}
+		_ = client.SetDeadline(time.Now().Add(20 * time.Second))
+		got := []byte{byte(i)}
+		_, _ = client.Write(got)
+		if _, err := client.Read(got); err != nil || got[0] != byte(i) {
+			t.Fatalf("message %d: %v, %v", i, got, err)
+		}
+	}
+}
+
 // echo serves requests of one byte with that byte, after wait has returned. end waits for Serve and its goroutines.
 func echo(c *rawio.Conn, wait func()) (end func() error) {
 	var work sync.WaitGroup

@@ -5,14 +5,20 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+
+	"appliance/raft/rawio"
 )
 
 // forProtocol returns a bulkConn if the protocol of a connection has large messages, and else the connection.
 func forProtocol(c *tls.Conn) net.Conn {
-	if alpn := c.ConnectionState().NegotiatedProtocol; alpn != NFS && alpn != Copies {
+	alpn, below := c.ConnectionState().NegotiatedProtocol, c.NetConn().(*gatherer)
+	if alpn != NFS && alpn != Copies {
 		return c
 	}
-	return &bulkConn{Conn: c, below: c.NetConn().(*gatherer)}
+	if alpn == Copies { // both ends wait for their disks between two messages
+		below.linger()
+	}
+	return &bulkConn{Conn: c, below: below}
 }
 
 // bulkConn sends the TLS records of a large write together. crypto/tls makes a system call for each 16 KiB, and the
@@ -49,6 +55,20 @@ type gatherer struct {
 	net.Conn
 	expected atomic.Int64 // bytes that will follow at once, at least
 	kept     *[]byte      // nil: nothing
+}
+
+// linger applies rawio.Linger, before the connection is used by anybody else than its server.
+func (g *gatherer) linger() {
+	t, accepted := g.Conn.(*tracked)
+	if !accepted {
+		g.Conn = rawio.Linger(g.Conn)
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.shut {
+		t.Conn = rawio.Linger(t.Conn)
+	}
 }
 
 // Write implements net.Conn.
