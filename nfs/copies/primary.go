@@ -98,18 +98,6 @@ func (b *batch) release() {
 	}
 }
 
-// link is the connection to a copy that gets all new records.
-type link struct {
-	conn   net.Conn
-	queue  []*batch
-	queued int         // bytes
-	acked  uint64      // LSN
-	sent   []time.Time // of messages without answer
-	ask    bool        // a message shall be sent for its answer only
-	idle   bool        // sendNew waits for work
-	gone   bool
-}
-
 // Lead makes a volume the primary, with records of an epoch from now on (see store.Volume.Lead), and
 // begins to keep copies. file is the content of volume.json. The copies on inSync are complete: nothing
 // is acknowledged without them before Record has said so. The previous primary may answer until after, if
@@ -183,14 +171,16 @@ func (p *Primary) Want(nodes []string) {
 // Ship implements store.Shipper.
 func (p *Primary) Ship(b store.Batch) (wait func() error) {
 	var beside sync.WaitGroup
+	var direct []*link
 	began := time.Now()
 	if b.Bytes < besideSize {
-		p.distribute(b)
+		direct = p.distribute(b)
 	} else {
 		beside.Go(func() { p.distribute(b) })
 	}
 	return func() error {
 		beside.Wait()
+		p.collect(direct)
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		return p.await(began, func(node string) bool {
@@ -200,10 +190,9 @@ func (p *Primary) Ship(b store.Batch) (wait func() error) {
 	}
 }
 
-// distribute gives a batch to all links.
-func (p *Primary) distribute(b store.Batch) {
+// distribute gives a batch to all links. It returns those to which it has sent it.
+func (p *Primary) distribute(b store.Batch) (direct []*link) {
 	next := newBatch(b)
-	var direct []*link
 	p.mu.Lock()
 	p.last.release()
 	p.last = next
@@ -220,6 +209,7 @@ func (p *Primary) distribute(b store.Batch) {
 	for _, l := range direct {
 		p.sendAtOnce(l, next)
 	}
+	return direct
 }
 
 // Copied implements store.Shipper.
@@ -374,43 +364,6 @@ func (p *Primary) disown(node string) {
 	}
 }
 
-// takesAtOnce reports whether a batch can be sent without waiting: it is small, and the copy has answered all before, so
-// the buffer of the socket is empty. Called with mu held, like push and end.
-func (l *link) takesAtOnce(b *batch) bool {
-	return l.idle && !l.gone && !l.ask && len(l.queue) == 0 && len(l.sent) == 0 && len(b.message) > 0 && len(b.message) <= atOnce
-}
-
-// sendAtOnce saves the time to wake sendNew. The copy begins to write about when the primary does.
-func (p *Primary) sendAtOnce(l *link, b *batch) {
-	_ = l.conn.SetWriteDeadline(time.Now().Add(p.Late)) // fails like Write
-	_, err := l.conn.Write(b.message)
-	_ = l.conn.SetWriteDeadline(time.Time{})
-	if err == nil {
-		return
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	l.gone = true // sendNew closes it
-	p.changed()
-}
-
-func (l *link) push(b *batch) {
-	if len(b.message) == 0 || l.gone {
-		return
-	}
-	b.users++
-	if l.queue = append(l.queue, b); l.queued > 2*maxQueued { // it does not count, or is late
-		l.end()
-	}
-	l.queued += len(b.message)
-}
-
-func (l *link) end() {
-	l.gone = true
-	l.queue = nil
-	l.conn.Close()
-}
-
 // follow keeps one copy until ctx ends.
 func (p *Primary) follow(ctx context.Context, node string) {
 	for last := ""; ctx.Err() == nil; sleep.For(ctx, retryAfter) {
@@ -438,7 +391,7 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 	if have.volume == sha256.Sum256(file) && v.Precedes(have.at) {
 		hold = v.Hold(have.at.LSN)
 	}
-	at, l := have.at.LSN, &link{conn: c, acked: have.at.LSN}
+	at, l := have.at.LSN, newLink(node, c, have.at.LSN)
 	if hold == nil {
 		l.acked = 0 // until the copy says what it has on disk
 		l.sent = []time.Time{time.Now()}
@@ -457,7 +410,7 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 	}
 	defer hold.Release()
 	acks := make(chan error, 1)
-	go func() { acks <- p.acks(node, l) }()
+	go func() { acks <- p.acks(l) }()
 	defer func() { c.Close(); <-acks }()
 	send := func(frames []byte, last uint64) error {
 		message := encodeRecords(frames)
@@ -474,13 +427,13 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 			break
 		}
 	}
-	from := p.join(node, l)
-	defer p.leave(node, l)
+	from := p.join(l)
+	defer p.leave(l)
 	if err := v.ReadLog(at, from, send); err != nil {
 		return err
 	}
 	hold.Release()
-	return p.sendNew(ctx, node, l)
+	return p.sendNew(ctx, l)
 }
 
 // complete returns the LSN up to which all records are in the log's files.
@@ -491,54 +444,29 @@ func (p *Primary) complete() uint64 {
 }
 
 // join has the link get the newest batch and all later ones. It returns the LSN before them.
-func (p *Primary) join(node string, l *link) uint64 {
+func (p *Primary) join(l *link) uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.links[node] = l
-	delete(p.lost, node)
+	p.links[l.node] = l
+	delete(p.lost, l.node)
 	l.push(p.last)
 	return p.last.first - 1
 }
 
-func (p *Primary) leave(node string, l *link) {
+func (p *Primary) leave(l *link) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l.end()
-	delete(p.links, node)
-	p.lost[node] = true
+	delete(p.links, l.node)
+	p.lost[l.node] = true
 	p.changed()
 }
 
-// acks reads the answers of a copy.
-func (p *Primary) acks(node string, l *link) error {
-	for {
-		lsn, err := readNumber(l.conn)
-		p.mu.Lock()
-		if err == nil && len(l.sent) == 0 {
-			err = errors.New("an answer without a message")
-		}
-		if err == nil {
-			l.acked = max(l.acked, lsn)
-			p.heard[node], l.sent = l.sent[0], l.sent[1:]
-		} else {
-			l.end()
-		}
-		p.change.Broadcast()
-		if l.gone || !p.counted[node] { // other answers give sendNew nothing to do
-			p.work.Broadcast()
-		}
-		p.mu.Unlock()
-		if err != nil {
-			return err
-		}
-	}
-}
-
 // sendNew sends the queue of a link. When the copy has all of it, it begins to count.
-func (p *Primary) sendNew(ctx context.Context, node string, l *link) error {
+func (p *Primary) sendNew(ctx context.Context, l *link) error {
 	for {
 		p.mu.Lock()
-		for len(l.queue) == 0 && !l.gone && !l.ask && (p.counted[node] || l.acked < p.last.last) {
+		for len(l.queue) == 0 && !l.gone && !l.ask && (p.counted[l.node] || l.acked < p.last.last) {
 			l.idle = true
 			p.work.Wait()
 			l.idle = false
@@ -555,7 +483,7 @@ func (p *Primary) sendNew(ctx context.Context, node string, l *link) error {
 				return err
 			}
 		} else if len(queue) == 0 {
-			if err := p.count(ctx, node, l); err != nil {
+			if err := p.count(ctx, l); err != nil {
 				return err
 			}
 		}
@@ -574,7 +502,7 @@ func (p *Primary) sendNew(ctx context.Context, node string, l *link) error {
 
 // count waits for one more copy from now on, and then has the cluster's log say that it is complete. It does
 // nothing if the copy has fallen behind again.
-func (p *Primary) count(ctx context.Context, node string, l *link) error {
+func (p *Primary) count(ctx context.Context, l *link) error {
 	p.recording.Lock()
 	defer p.recording.Unlock()
 	p.mu.Lock()
@@ -582,23 +510,14 @@ func (p *Primary) count(ctx context.Context, node string, l *link) error {
 		p.mu.Unlock()
 		return nil
 	}
-	p.counted[node] = true // also if this fails: it may have been stored
+	p.counted[l.node] = true // also if this fails: it may have been stored
 	inSync := p.without(func(string) bool { return false })
 	p.mu.Unlock()
 	if err := p.record(ctx, inSync); err != nil {
 		return err
 	}
-	p.Log.Info("a copy of a volume is complete", "node", node)
+	p.Log.Info("a copy of a volume is complete", "node", l.node)
 	return nil
-}
-
-// send sends a message that the copy answers.
-func (p *Primary) send(l *link, message []byte) error {
-	p.mu.Lock()
-	l.sent = append(l.sent, time.Now())
-	p.mu.Unlock()
-	_, err := l.conn.Write(message)
-	return err
 }
 
 // sendAll sends a new copy; if compare is true, only the data that the other side does not have.

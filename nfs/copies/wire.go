@@ -5,6 +5,7 @@ package copies
 
 import (
 	"bufio"
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
@@ -40,6 +41,7 @@ const (
 	endMessage     = 'e'
 	recordsMessage = 'r'
 
+	numberSize = 8
 	maxName    = 100
 	maxRecords = 256 << 20 // bytes in a message: what all clients can write at once
 	besideSize = 256 << 10 // bytes of records from which on it is worth waking another thread
@@ -81,7 +83,7 @@ func readHaving(r io.Reader) (h having, err error) {
 }
 
 func readNumber(r io.Reader) (uint64, error) {
-	var b [8]byte
+	var b [numberSize]byte
 	_, err := io.ReadFull(r, b[:])
 	return binary.BigEndian.Uint64(b[:]), err
 }
@@ -96,8 +98,8 @@ type Copy struct {
 	live atomic.Pointer[store.Volume] // v, for others
 	file []byte                       // volume.json
 
-	heard    time.Time  // when a primary may have got the last answer
-	applying chan error // gets the result for the last records; nil outside of Receive
+	heard   time.Time // when a primary may have got the last answer
+	backlog backlog   // empty outside of Receive
 
 	free    func() uint64 // bytes on the disk that a new copy may use
 	refused time.Time     // when they were too few
@@ -177,8 +179,8 @@ func (y *Copy) Close() error {
 }
 
 // Receive keeps the copy up to date until the connection of the primary ends. If there is none, or one
-// that cannot be continued, it makes a new one. The error wraps ENOSPC if that would fill the disk.
-func (y *Copy) Receive(c io.ReadWriter) error {
+// that cannot be continued, it makes a new one. The error wraps ENOSPC if that would fill the disk. It may close c.
+func (y *Copy) Receive(c io.ReadWriteCloser) error {
 	if time.Since(y.refused) < fullTime && y.free() < y.had+moreSpace {
 		return fmt.Errorf("there is still no space for the copy: %w", syscall.ENOSPC)
 	}
@@ -211,7 +213,7 @@ func (f fitting) Read(p []byte) (int, error) {
 	return f.Reader.Read(p)
 }
 
-func (y *Copy) receive(c io.ReadWriter) error {
+func (y *Copy) receive(c io.ReadWriteCloser) (err error) {
 	var have having
 	if err := y.open(); err == nil {
 		have = having{sha256.Sum256(y.file), y.v.Position()}
@@ -227,9 +229,15 @@ func (y *Copy) receive(c io.ReadWriter) error {
 		return err
 	}
 	data := &assembly{old: filepath.Join(y.dir, "store"), made: filepath.Join(made, "store")}
-	defer func() { _, _ = data.finish(), y.applied() }() // after an error, which is returned
+	defer func() {
+		_ = data.finish() // after an error, which is returned
+		err = errors.Join(y.backlog.drain(), err)
+	}()
 	for {
 		kind, err := r.ReadByte()
+		if err == nil && kind != recordsMessage {
+			err = y.backlog.drain() // so answers keep their order
+		}
 		if err == nil && kind != chunksMessage {
 			err = data.finish()
 			data.buf = nil // the connection may last for months
@@ -241,7 +249,6 @@ func (y *Copy) receive(c io.ReadWriter) error {
 		case kind == chunksMessage:
 			err = data.receive(fitting{r, y.free}, c)
 		case kind == endMessage:
-			_ = y.applied() // to the old one
 			if err = y.replace(made); err == nil {
 				err = y.answer(c, y.v.Position().LSN)
 			}
@@ -333,7 +340,8 @@ func (y *Copy) answer(w io.Writer, lsn uint64) error {
 	return err
 }
 
-func (y *Copy) receiveRecords(r io.Reader, w io.Writer) error {
+// receiveRecords reads a recordsMessage. A large one is stored while the next ones arrive, which then share a sync.
+func (y *Copy) receiveRecords(r io.Reader, c io.WriteCloser) error {
 	n, err := readNumber(r)
 	if err != nil || n > maxRecords {
 		return errors.Join(err, fmt.Errorf("records of %d bytes", n))
@@ -342,28 +350,26 @@ func (y *Copy) receiveRecords(r io.Reader, w io.Writer) error {
 	if _, err := io.ReadFull(r, frames); err != nil {
 		return err
 	}
-	last, apply, err := y.v.Receive(frames)
+	v := y.v
+	last, apply, err := v.Receive(frames)
 	if err != nil {
 		return err
 	}
-	err = errors.Join(y.answer(w, last), y.applied())
+	keep := func(earlier func() error) error {
+		err := cmp.Or(v.Wait(last), earlier())
+		if err == nil {
+			err = y.answer(c, last)
+		}
+		return cmp.Or(err, apply())
+	}
 	if n < besideSize {
-		return errors.Join(err, apply())
+		return keep(y.backlog.drain)
 	}
-	done := make(chan error, 1)
-	y.applying = done
-	go func() { // while the next ones arrive, and wait for the disk
-		err := apply()
-		buffer.Free(frames)
-		done <- err
-	}()
-	return err
-}
-
-// applied returns when the volume has applied all records that it has received.
-func (y *Copy) applied() (err error) {
-	if y.applying != nil {
-		err, y.applying = <-y.applying, nil
-	}
-	return err
+	return y.backlog.add(len(frames), func(earlier func() error) error {
+		err := keep(earlier)
+		if buffer.Free(frames); err != nil {
+			c.Close() // ends the read of the next message
+		}
+		return err
+	})
 }

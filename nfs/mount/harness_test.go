@@ -199,7 +199,7 @@ func runCopy(dir string) error {
 	if err != nil {
 		return err
 	}
-	return acceptAll(l, func(c net.Conn) { s.Receive(rawio.NewConn(c), "primary", "notes") })
+	return acceptAll(l, func(c net.Conn) { s.Receive(rawio.Linger(c), "primary", "notes") })
 }
 
 // startCopy starts a process that keeps a copy on the same disk, and returns its address.
@@ -234,7 +234,10 @@ func toCopies(string) copies.Config {
 		Record: func(context.Context, []string) error { return nil },
 		Dial: func(_ context.Context, node string) (net.Conn, error) {
 			c, err := net.Dial("tcp", node)
-			return rawio.NewConn(c), err // as package wire does
+			if err != nil {
+				return nil, err
+			}
+			return rawio.Linger(c), nil // as package wire does
 		},
 	}
 }

@@ -198,8 +198,8 @@ func (v *Volume) Lead(ship Shipper, epoch uint64) (again bool, err error) {
 // epochName is the file with the last epoch in which the volume was the primary.
 const epochName = "epoch"
 
-// Receive stores records of the primary, which follow the last one, in a copy that nobody uses. It
-// returns the last LSN when they are durable. Records that the copy has already are left out. The error is
+// Receive logs records of the primary, which follow the last one, in a copy that nobody uses. It returns the last LSN, for
+// which the caller must Wait before it acknowledges them. Records that the copy has already are left out. The error is
 // ENOSPC if they would fill the disk.
 //
 // Only after apply they are in the table and can be read, and frames may be modified. The caller must call it
@@ -232,16 +232,13 @@ func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err er
 		}
 	}
 	v.adopting.RLock()
-	if records, last, err = v.wal.adopt(records, raw); err == nil {
-		err = v.wal.wait(last)
-	}
-	if err != nil {
+	if records, last, err = v.wal.adopt(records, raw); err != nil {
 		v.adopting.RUnlock()
 		return 0, nil, err
 	}
 	return last, func() error {
 		defer v.adopting.RUnlock()
-		err := v.Err() // then earlier records may be missing
+		err := v.Wait(last) // fails if the volume has stopped; then earlier records may be missing
 		for i := 0; err == nil && i < len(records); i++ {
 			err = v.stopAfter(cause(v.redo(records[i], true)))
 		}

@@ -31,6 +31,9 @@ func (p *pair) Ship(t *rapid.T) {
 	has := from
 	receive := func(frames []byte, last uint64) error {
 		got, apply, err := p.copied.Receive(frames)
+		if err == nil {
+			err = p.copied.Wait(got)
+		}
 		if err != nil {
 			return err
 		}
