@@ -77,6 +77,8 @@ type Client struct {
 	pending   atomic.Int64 // bytes written and not committed
 	commitDue atomic.Bool  // see commitSoon
 
+	leases dirLeases
+
 	// mode is held for reading by each operation, and for writing while the client gets the volume for itself or
 	// gives it back. It is the first of all locks.
 	mode     modeLock
@@ -287,12 +289,15 @@ func (c *Client) attempt(by Caller, r request) (gen uint64, err error) {
 		c.gate.leave()
 		return gen, err
 	}
-	free := c.free
+	o, free, resume := c.newOps(s, r.build), c.free, func() {}
+	if o.changes {
+		resume = c.leases.suspend()
+	}
 	release := func() {
+		resume()
 		free <- s
 		c.gate.leave()
 	}
-	o := c.newOps(s, r.build)
 	if o.lost {
 		release()
 		return gen, syscall.EIO

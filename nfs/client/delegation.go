@@ -169,7 +169,8 @@ func (c *Client) take() error {
 	}
 	c.mode.lock()
 	defer c.mode.unlock()
-	c.gate.lock() // waits for requests whose callers were killed: they must not change the volume later
+	defer c.leases.suspend()() // from now on it changes directories without requests
+	c.gate.lock()              // waits for requests whose callers were killed: they must not change the volume later
 	d.lease = c.lease - c.lease/16 - CacheTime - cacheMargin
 	c.gate.unlock()
 	files := c.openFiles()

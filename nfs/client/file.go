@@ -195,6 +195,7 @@ func (c *Client) create(by Caller, dir []byte, name string, set proto.SetAttr, e
 	err := c.do(by, request{func(o *ops) {
 		o.putfh(dir)
 		o.op(proto.OpOpen)
+		o.changes = true
 		s.encodeHead(o, c.clientID)
 		o.e.U32(1)
 		if excl {

@@ -6,9 +6,36 @@ import (
 	"appliance/nfs/proto"
 )
 
-// getattr returns a file's attributes; a nil handle is the root.
+// getattr returns a file's attributes; a nil handle is the root. A request also renews the directory leases that are due.
 func (c *Client) getattr(by Caller, fh []byte) (a proto.Attr, err error) {
-	return c.attrs(by, fh, proto.FileAttrs)
+	if a, ok := c.leases.attr(fh); ok {
+		return a, nil
+	}
+	var asked ticket
+	var renewed [][]byte
+	err = c.do(by, request{func(o *ops) {
+		asked, renewed = c.leases.ticket(), c.leases.due()
+		for _, fh := range append([][]byte{fh}, renewed...) {
+			o.putfh(fh)
+			o.getattr(leasedAttrs)
+		}
+	}, func(r *results) (err error) {
+		a, err = c.noteAttr(r, asked, fh)
+		for i, failed := 0, err; failed == nil && i < len(renewed); i++ { // the server stops at one that was removed
+			_, failed = c.noteAttr(r, asked, renewed[i])
+		}
+		return err
+	}})
+	return a, err
+}
+
+// noteAttr reads the results of a PUTFH and a GETATTR with leasedAttrs.
+func (c *Client) noteAttr(r *results, asked ticket, fh []byte) (a proto.Attr, err error) {
+	if err = r.putfh(); err == nil {
+		a, err = r.attr()
+	}
+	c.leases.note(asked, fh, a)
+	return a, err
 }
 
 func (c *Client) attrs(by Caller, fh []byte, want proto.Bitmap) (a proto.Attr, err error) {
@@ -61,17 +88,33 @@ func (c *Client) setattr(by Caller, fh []byte, f *File, set proto.SetAttr) (a pr
 
 // lookup returns the attributes of dir/name.
 func (c *Client) lookup(by Caller, dir []byte, name string) (a proto.Attr, err error) {
+	if a, exists, ok := c.leases.lookup(dir, name); exists {
+		return a, nil
+	} else if ok {
+		return a, proto.ErrNoEnt
+	}
+	var asked ticket
 	err = c.do(by, request{func(o *ops) {
+		asked = c.leases.ticket()
 		o.putfh(dir)
+		o.getattr(leasedAttrs)
 		o.op(proto.OpLookup)
 		o.e.String(name)
-		o.getattr(proto.FileAttrs)
-	}, func(r *results) (err error) {
-		if err = r.putfh(); err == nil {
-			err = r.next(proto.OpLookup)
+		o.getattr(leasedAttrs)
+	}, func(r *results) error {
+		d, err := c.noteAttr(r, asked, dir)
+		if err != nil {
+			return err
+		}
+		if err = r.next(proto.OpLookup); err == proto.ErrNoEnt {
+			c.leases.noteName(d, name, proto.Attr{})
 		}
 		if err == nil {
 			a, err = r.attr()
+		}
+		if err == nil {
+			c.leases.note(asked, a.FH, a)
+			c.leases.noteName(d, name, a)
 		}
 		return err
 	}})

@@ -11,13 +11,14 @@ import (
 
 // ops encodes one COMPOUND.
 type ops struct {
-	e     xdr.Encoder
-	xid   uint32
-	n     uint32
-	count int // offset of the operation count
-	seq   bool
-	lost  bool   // the caller has lost a lock: do not send the request
-	sent  func() // is called after each attempt to send the request; may be nil
+	e       xdr.Encoder
+	xid     uint32
+	n       uint32
+	count   int // offset of the operation count
+	seq     bool
+	lost    bool   // the caller has lost a lock: do not send the request
+	changes bool   // it may change a directory
+	sent    func() // is called after each attempt to send the request; may be nil
 
 	inserts []insert
 	parts   net.Buffers // e with the inserted data; nil without any
@@ -91,6 +92,10 @@ func (o *ops) endRecord() {
 func (o *ops) op(n uint32) {
 	o.e.U32(n)
 	o.n++
+	switch n {
+	case proto.OpCreate, proto.OpLink, proto.OpRemove, proto.OpRename, proto.OpSetattr:
+		o.changes = true
+	}
 }
 
 func (o *ops) putfh(fh []byte) {

@@ -116,7 +116,7 @@ func (c *Client) exchangeID(by Caller) (id uint64, seq uint32, err error) {
 }
 
 func (c *Client) createSession(by Caller, id uint64, seq uint32) error {
-	ch := proto.Channel{MaxRequest: proto.MaxIO + 8<<10, MaxResponse: proto.MaxIO + 8<<10, MaxCached: 8 << 10, MaxOps: 16, MaxSlots: slots}
+	ch := proto.Channel{MaxRequest: proto.MaxIO + 8<<10, MaxResponse: proto.MaxIO + 8<<10, MaxCached: 8 << 10, MaxOps: proto.MaxOps, MaxSlots: slots}
 	return c.sendPlain(by, func(o *ops) {
 		o.op(proto.OpCreateSession)
 		o.e.U64(id)

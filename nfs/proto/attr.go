@@ -64,6 +64,10 @@ const (
 	maxNumericDigits = 10
 )
 
+// AttrDirLease is an extension, which the server does not list as supported. A GETATTR of a directory asks for a lease with
+// it. If the reply has it, no other client changes the directory for so many microseconds from the request on.
+const AttrDirLease = 95
+
 // Bitmap is a set of attribute numbers below 96.
 type Bitmap [3]uint32
 

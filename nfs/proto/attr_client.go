@@ -1,6 +1,10 @@
 package proto
 
-import "appliance/nfs/xdr"
+import (
+	"time"
+
+	"appliance/nfs/xdr"
+)
 
 // Attr are the attributes that the client in this repository reads. Times are nanoseconds since the
 // epoch.
@@ -17,6 +21,7 @@ type Attr struct {
 	SpaceFree, FilesFree   uint64
 	MaxRead, MaxWrite      uint64
 	Lease                  uint32
+	DirLease               time.Duration // see AttrDirLease; 0: none
 }
 
 // FileAttrs are the attributes that the client requests for every file.
@@ -26,13 +31,13 @@ var FileAttrs = Bits(AttrType, AttrChange, AttrSize, AttrFH, AttrFileid, AttrMod
 // FSAttrs are the attributes that the client requests for statfs.
 var FSAttrs = Bits(AttrFilesAvail, AttrFilesFree, AttrFilesTotal, AttrSpaceAvail, AttrSpaceFree, AttrSpaceTotal)
 
-// DecodeAttr reads a fattr4 with attributes of FileAttrs, FSAttrs, lease and transfer limits.
+// DecodeAttr reads a fattr4 with attributes of FileAttrs, FSAttrs, leases and transfer limits.
 func DecodeAttr(d *xdr.Decoder) (a Attr) {
 	m, unknown := DecodeBitmap(d)
 	b := xdr.NewDecoder(d.Opaque(MaxAttrs))
 	known := FileAttrs
 	for _, n := range []int{AttrFilesAvail, AttrFilesFree, AttrFilesTotal, AttrSpaceAvail, AttrSpaceFree,
-		AttrSpaceTotal, AttrLease, AttrMaxRead, AttrMaxWrite} {
+		AttrSpaceTotal, AttrLease, AttrDirLease, AttrMaxRead, AttrMaxWrite} {
 		known.Set(n)
 	}
 	if unknown || !m.Not(known).Empty() {
@@ -60,6 +65,8 @@ func (a *Attr) decodeOne(b *xdr.Decoder, n int) {
 		a.Size = b.U64()
 	case AttrLease:
 		a.Lease = b.U32()
+	case AttrDirLease:
+		a.DirLease = time.Duration(b.U32()) * time.Microsecond
 	case AttrFH:
 		a.FH = append([]byte(nil), b.Opaque(MaxFH)...)
 	case AttrFileid:

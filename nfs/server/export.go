@@ -31,6 +31,7 @@ type export struct {
 	log     *slog.Logger
 	vol     *store.Volume
 	primary *copies.Primary // nil without copies
+	leases  *dirLeases
 	bootTag uint32
 	verf    [8]byte // write verifier: new at every start
 	started time.Time
@@ -59,7 +60,7 @@ type export struct {
 
 func newExport(name string, v *store.Volume, f volumeFile, o Options, primary *copies.Primary) *export {
 	x := &export{name: name, vo: f.Options, o: o, vol: v, primary: primary, log: o.Log.With("volume", name), started: o.Now(),
-		clients: map[uint64]*client{}, owners: map[string]*client{}, sessions: map[proto.SessionID]*session{},
+		leases: newDirLeases(), clients: map[uint64]*client{}, owners: map[string]*client{}, sessions: map[proto.SessionID]*session{},
 		files: map[store.Ino]*fileState{}, reclaim: map[string]bool{}, conns: map[*conn]bool{}}
 	copy(x.id[:], f.ID)
 	var r [20]byte
@@ -100,6 +101,7 @@ func (x *export) sweep(ctx context.Context) {
 			return
 		case <-t.C:
 		}
+		x.leases.sweep()
 		x.mu.Lock()
 		now := x.o.Now()
 		x.maybeEndGrace()

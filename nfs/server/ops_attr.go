@@ -28,7 +28,11 @@ var spaceAttrs = proto.FSAttrs
 
 // encodeAttr appends a fattr4 with the supported ones of the requested attributes.
 func (c *compound) encodeAttr(a store.Attr, want proto.Bitmap) {
-	want = want.And(supported).Not(writeOnly)
+	c.encodeAll(a, want.And(supported).Not(writeOnly))
+}
+
+// encodeAll appends a fattr4 with exactly these attributes.
+func (c *compound) encodeAll(a store.Attr, want proto.Bitmap) {
 	e := c.e
 	want.Encode(e)
 	at := e.Len()
@@ -98,6 +102,8 @@ func encodeRest(e *xdr.Encoder, n int, a store.Attr) {
 		e.U32(proto.MaxName)
 	case proto.AttrMaxRead, proto.AttrMaxWrite:
 		e.U64(proto.MaxIO)
+	case proto.AttrDirLease:
+		e.U32(uint32(dirLeaseTime.Microseconds()))
 	case proto.AttrMode:
 		e.U32(a.Mode)
 	case proto.AttrNumlinks:
@@ -131,7 +137,11 @@ func opGetattr(c *compound) proto.Status {
 	if !want.And(writeOnly).Empty() {
 		return proto.ErrInval
 	}
-	c.encodeAttr(a, want)
+	have := want.And(supported)
+	if want.Has(proto.AttrDirLease) && c.leaseDir(a) {
+		have.Set(proto.AttrDirLease)
+	}
+	c.encodeAll(a, have)
 	return proto.OK
 }
 
@@ -189,6 +199,7 @@ func opSetattr(c *compound) proto.Status {
 		if st := c.maySet(a, set, sid); st != proto.OK {
 			return st
 		}
+		defer c.awaitLeases(changeOf{in: a})()
 		lsn, err := c.x.vol.SetAttr(c.cur, set, c.currentOrigin())
 		c.waitFor(lsn)
 		if err != nil {

@@ -44,6 +44,7 @@ func opCreate(c *compound) proto.Status {
 		if r.Kind == proto.Lnk {
 			r.Set.Mode = 0o777
 		}
+		defer c.awaitLeases(changeOf{in: d})()
 		a, lsn, err := c.x.vol.Create(c.cur, name, r)
 		c.waitFor(lsn)
 		if err != nil {
@@ -88,6 +89,7 @@ func opRemove(c *compound) proto.Status {
 		case c.x.inGrace():
 			return proto.ErrGrace
 		}
+		defer c.awaitLeases(changeOf{d, name})()
 		lsn, err := c.x.vol.Remove(c.cur, name, c.currentOrigin())
 		c.waitFor(lsn)
 		if err != nil {
@@ -141,6 +143,7 @@ func (c *compound) rename(sd, dd store.Attr, from, to string) proto.Status {
 	case c.x.inGrace():
 		return proto.ErrGrace
 	}
+	defer c.awaitLeases(changeOf{sd, from}, changeOf{dd, to})()
 	lsn, err := c.x.vol.Rename(sd.Ino, from, dd.Ino, to, c.currentOrigin())
 	c.waitFor(lsn)
 	return c.fail(err)
@@ -165,6 +168,7 @@ func opLink(c *compound) proto.Status {
 		case c.x.inGrace():
 			return proto.ErrGrace
 		}
+		defer c.awaitLeases(changeOf{in: d})()
 		lsn, err := c.x.vol.Link(c.saved, c.cur, name, c.currentOrigin())
 		c.waitFor(lsn)
 		if err != nil {

@@ -178,6 +178,7 @@ func (c *compound) openName(d store.Attr, a openArgs) (f store.Attr, created boo
 		if !c.may(d, 3) {
 			return f, false, proto.ErrAccess
 		}
+		defer c.awaitLeases(changeOf{in: d})()
 		f, settled, err = c.x.vol.Create(d.Ino, a.name, r)
 		if err == nil {
 			c.waitFor(settled)

@@ -108,6 +108,7 @@ func (c *compound) setXattr(x store.Xattr, how uint32) proto.Status {
 		if !c.may(a, 2) {
 			return proto.ErrAccess
 		}
+		defer c.awaitLeases(changeOf{in: a})()
 		lsn, err := c.x.vol.SetXattr(c.cur, x, how, c.currentOrigin())
 		c.waitFor(lsn)
 		if err != nil {

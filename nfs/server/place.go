@@ -127,7 +127,7 @@ func (s *Server) open(name string, p *place, t Term) (*export, error) {
 	const restarts = 1 << 16 // each one of a term has an epoch of its own
 	var after time.Time
 	if t.Epoch > 0 && !t.Handed {
-		after = p.copy.LeaseEnd()
+		after = p.copy.LeaseEnd().Add(dirLeaseTime) // its last answer may give a lease
 	}
 	primary, err := copies.Lead(s.o.Copies(name), v, raw, t.Epoch*restarts, t.InSync, after)
 	if err != nil {
