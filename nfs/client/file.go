@@ -219,7 +219,7 @@ func (c *Client) create(by Caller, dir []byte, name string, set proto.SetAttr, e
 		return err
 	}})
 	if err != nil {
-		return nil, a, err
+		return nil, proto.Attr{}, err
 	}
 	f := c.file(a.Fileid, a.FH)
 	f.life.Lock()

@@ -27,12 +27,13 @@ func (f *File) read(by Caller, off uint64, buf []byte) (int, error) {
 	return n, nil
 }
 
-func (f *File) readOnce(by Caller, s *openState, off uint64, buf []byte) (n int, eof bool, err error) {
+func (f *File) readOnce(by Caller, s *openState, off uint64, buf []byte) (int, bool, error) {
 	// buf belongs to the caller, which may have returned when the reply to an interrupted request
 	// arrives.
 	var data []byte
+	var eof bool
 	var sent *ops
-	err = f.c.doOpen(by, f, s, request{func(o *ops) {
+	err := f.c.doOpen(by, f, s, request{func(o *ops) {
 		sent = o
 		o.putfh(s.fh)
 		o.op(proto.OpRead)

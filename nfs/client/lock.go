@@ -239,11 +239,13 @@ func (f *File) release(by Caller, owner string) error {
 }
 
 // testLock returns a lock of another owner that conflicts with r.
-func (f *File) testLock(by Caller, owner string, rng lockrange.Range) (held lockrange.Range, conflict bool, err error) {
+func (f *File) testLock(by Caller, owner string, rng lockrange.Range) (lockrange.Range, bool, error) {
 	s, err := f.state(by)
 	if err != nil {
-		return held, false, err
+		return lockrange.Range{}, false, err
 	}
+	var held lockrange.Range
+	var conflict bool
 	err = f.c.doOpen(by, f, s, request{func(o *ops) {
 		o.putfh(s.fh)
 		o.op(proto.OpLockt)
@@ -265,5 +267,8 @@ func (f *File) testLock(by Caller, owner string, rng lockrange.Range) (held lock
 		}
 		return err
 	}})
-	return held, conflict, err
+	if err != nil {
+		return lockrange.Range{}, false, err
+	}
+	return held, conflict, nil
 }

@@ -6,14 +6,24 @@ import (
 	"appliance/nfs/proto"
 )
 
+// outcome returns what the reply to a request has left in v. After an error it does not look: the reply to an interrupted
+// request may be arriving.
+func outcome[T any](v *T, err error) (none T, _ error) {
+	if err != nil {
+		return none, err
+	}
+	return *v, nil
+}
+
 // getattr returns a file's attributes; a nil handle is the root. A request also renews the directory leases that are due.
-func (c *Client) getattr(by Caller, fh []byte) (a proto.Attr, err error) {
+func (c *Client) getattr(by Caller, fh []byte) (proto.Attr, error) {
 	if a, ok := c.leases.attr(fh); ok {
 		return a, nil
 	}
 	var asked ticket
 	var renewed [][]byte
-	err = c.do(by, request{func(o *ops) {
+	var a proto.Attr
+	err := c.do(by, request{func(o *ops) {
 		asked, renewed = c.leases.ticket(), c.leases.due()
 		for _, fh := range append([][]byte{fh}, renewed...) {
 			o.putfh(fh)
@@ -26,7 +36,7 @@ func (c *Client) getattr(by Caller, fh []byte) (a proto.Attr, err error) {
 		}
 		return err
 	}})
-	return a, err
+	return outcome(&a, err)
 }
 
 // noteAttr reads the results of a PUTFH and a GETATTR with leasedAttrs.
@@ -38,8 +48,9 @@ func (c *Client) noteAttr(r *results, asked ticket, fh []byte) (a proto.Attr, er
 	return a, err
 }
 
-func (c *Client) attrs(by Caller, fh []byte, want proto.Bitmap) (a proto.Attr, err error) {
-	err = c.do(by, request{func(o *ops) {
+func (c *Client) attrs(by Caller, fh []byte, want proto.Bitmap) (proto.Attr, error) {
+	var a proto.Attr
+	err := c.do(by, request{func(o *ops) {
 		o.putfh(fh)
 		o.getattr(want)
 	}, func(r *results) (err error) {
@@ -48,17 +59,18 @@ func (c *Client) attrs(by Caller, fh []byte, want proto.Bitmap) (a proto.Attr, e
 		}
 		return err
 	}})
-	return a, err
+	return outcome(&a, err)
 }
 
 // setattr changes attributes. f is the open file if there is one.
-func (c *Client) setattr(by Caller, fh []byte, f *File, set proto.SetAttr) (a proto.Attr, err error) {
+func (c *Client) setattr(by Caller, fh []byte, f *File, set proto.SetAttr) (proto.Attr, error) {
 	if f != nil && set.Mask.Has(proto.AttrSize) {
 		if err := f.commit(by); err != nil { // sending data again after the truncation would restore it
-			return a, err
+			return proto.Attr{}, err
 		}
 	}
-	err = c.do(by, request{func(o *ops) {
+	var a proto.Attr
+	err := c.do(by, request{func(o *ops) {
 		o.putfh(fh)
 		o.op(proto.OpSetattr)
 		sid := proto.Anonymous
@@ -83,18 +95,19 @@ func (c *Client) setattr(by Caller, fh []byte, f *File, set proto.SetAttr) (a pr
 		a, err = r.attr()
 		return err
 	}})
-	return a, err
+	return outcome(&a, err)
 }
 
 // lookup returns the attributes of dir/name.
-func (c *Client) lookup(by Caller, dir []byte, name string) (a proto.Attr, err error) {
+func (c *Client) lookup(by Caller, dir []byte, name string) (proto.Attr, error) {
 	if a, exists, ok := c.leases.lookup(dir, name); exists {
 		return a, nil
 	} else if ok {
 		return a, proto.ErrNoEnt
 	}
 	var asked ticket
-	err = c.do(by, request{func(o *ops) {
+	var a proto.Attr
+	err := c.do(by, request{func(o *ops) {
 		asked = c.leases.ticket()
 		o.putfh(dir)
 		o.getattr(leasedAttrs)
@@ -118,7 +131,7 @@ func (c *Client) lookup(by Caller, dir []byte, name string) (a proto.Attr, err e
 		}
 		return err
 	}})
-	return a, err
+	return outcome(&a, err)
 }
 
 // Node describes a file for Make: a directory, symbolic link, device, socket or FIFO.
@@ -129,8 +142,9 @@ type Node struct {
 }
 
 // makeNode creates a file of another kind than a regular one.
-func (c *Client) makeNode(by Caller, dir []byte, name string, n Node, set proto.SetAttr) (a proto.Attr, err error) {
-	err = c.do(by, request{func(o *ops) {
+func (c *Client) makeNode(by Caller, dir []byte, name string, n Node, set proto.SetAttr) (proto.Attr, error) {
+	var a proto.Attr
+	err := c.do(by, request{func(o *ops) {
 		o.putfh(dir)
 		o.op(proto.OpCreate)
 		o.e.U32(n.Kind)
@@ -155,7 +169,7 @@ func (c *Client) makeNode(by Caller, dir []byte, name string, n Node, set proto.
 		}
 		return err
 	}})
-	return a, err
+	return outcome(&a, err)
 }
 
 // remove removes a file or an empty directory.
@@ -198,8 +212,9 @@ func twoHandles(r *results, op uint32) error {
 }
 
 // link adds a name for a file and returns its attributes.
-func (c *Client) link(by Caller, fh, dir []byte, name string) (a proto.Attr, err error) {
-	err = c.do(by, request{func(o *ops) {
+func (c *Client) link(by Caller, fh, dir []byte, name string) (proto.Attr, error) {
+	var a proto.Attr
+	err := c.do(by, request{func(o *ops) {
 		o.putfh(fh)
 		o.op(proto.OpSavefh)
 		o.putfh(dir)
@@ -217,12 +232,13 @@ func (c *Client) link(by Caller, fh, dir []byte, name string) (a proto.Attr, err
 		}
 		return err
 	}})
-	return a, err
+	return outcome(&a, err)
 }
 
 // readlink reads a symbolic link.
-func (c *Client) readlink(by Caller, fh []byte) (target string, err error) {
-	err = c.do(by, request{func(o *ops) {
+func (c *Client) readlink(by Caller, fh []byte) (string, error) {
+	var target string
+	err := c.do(by, request{func(o *ops) {
 		o.putfh(fh)
 		o.op(proto.OpReadlink)
 	}, func(r *results) error {
@@ -235,7 +251,7 @@ func (c *Client) readlink(by Caller, fh []byte) (target string, err error) {
 		target = r.d.String(proto.MaxTarget)
 		return r.d.Err()
 	}})
-	return target, err
+	return outcome(&target, err)
 }
 
 // Entry is one name of a directory listing.
@@ -249,8 +265,10 @@ type Entry struct {
 const readdirBytes = 64 << 10
 
 // readdir returns entries after cookie (0: from the start); end means that there are no more.
-func (c *Client) readdir(by Caller, dir []byte, cookie uint64) (entries []Entry, end bool, err error) {
-	err = c.do(by, request{func(o *ops) {
+func (c *Client) readdir(by Caller, dir []byte, cookie uint64) ([]Entry, bool, error) {
+	var entries []Entry
+	var end bool
+	err := c.do(by, request{func(o *ops) {
 		o.putfh(dir)
 		o.op(proto.OpReaddir)
 		o.e.U64(cookie)
@@ -273,5 +291,8 @@ func (c *Client) readdir(by Caller, dir []byte, cookie uint64) (entries []Entry,
 		end = r.d.Bool()
 		return r.d.Err()
 	}})
-	return entries, end, err
+	if err != nil {
+		return nil, false, err
+	}
+	return entries, end, nil
 }

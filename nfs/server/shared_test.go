@@ -8,6 +8,7 @@ import (
 	"time"
 
 	nfsclient "appliance/nfs/client"
+	"appliance/nfs/proto"
 )
 
 // shared runs a test with a host a that has the file f open, without a delegation.
@@ -231,5 +232,45 @@ func TestWritesAreRepeatedForAnotherVerifier(t *testing.T) {
 		if mustExport(r).vol.Position().LSN == before {
 			t.Error("the write was not sent again")
 		}
+	})
+}
+
+// A killed caller gets nothing of the reply that comes later. The race detector sees if it does.
+func TestReplyToAKilledCaller(t *testing.T) {
+	shared(t, func(r *rig, a *host, f *nfsclient.File) {
+		file, err := a.Lookup(never, nil, "f")
+		must(r.t, err)
+		link, err := a.Make(never, nil, "link", nfsclient.Node{Kind: proto.Lnk, Target: "f"}, proto.SetAttr{})
+		must(r.t, err)
+		a.mu.Lock()
+		a.before = func([]byte) { time.Sleep(time.Second) }
+		a.mu.Unlock()
+		for name, request := range map[string]func(nfsclient.Caller) error{
+			"getattr":  func(by nfsclient.Caller) error { _, err := a.Getattr(by, file.FH); return err },
+			"statfs":   func(by nfsclient.Caller) error { _, err := a.Statfs(by); return err },
+			"setattr":  func(by nfsclient.Caller) error { _, err := a.Setattr(by, nil, nil, owner(1)); return err },
+			"lookup":   func(by nfsclient.Caller) error { _, err := a.Lookup(by, nil, "f"); return err },
+			"link":     func(by nfsclient.Caller) error { _, err := a.Link(by, file.FH, nil, "g"); return err },
+			"readlink": func(by nfsclient.Caller) error { _, err := a.Readlink(by, link.FH); return err },
+			"readdir":  func(by nfsclient.Caller) error { _, _, err := a.Readdir(by, nil, 0); return err },
+			"read":     func(by nfsclient.Caller) error { _, err := f.Read(by, 0, make([]byte, 1)); return err },
+			"test":     func(by nfsclient.Caller) error { _, _, err := f.TestLock(by, "other", whole); return err },
+			"create": func(by nfsclient.Caller) error {
+				_, _, err := a.Create(by, nil, "new", proto.SetAttr{}, false, [8]byte{})
+				return err
+			},
+			"make": func(by nfsclient.Caller) error {
+				_, err := a.Make(by, nil, "d", nfsclient.Node{Kind: proto.Dir}, proto.SetAttr{})
+				return err
+			},
+		} {
+			if err := request(r.within(time.Millisecond)); err != syscall.EINTR {
+				r.t.Errorf("%s: %v", name, err)
+			}
+			time.Sleep(2 * time.Second)
+		}
+		a.mu.Lock()
+		a.before = nil
+		a.mu.Unlock()
 	})
 }
