@@ -88,6 +88,13 @@ func (ls *dirLeases) use(ino store.Ino) *leasedDir {
 	return d
 }
 
+// has reports whether a directory had a lease when it was last seen.
+func (ls *dirLeases) has(dir []byte) bool {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	return ls.dirs[inode(dir)] != nil
+}
+
 // attr returns the attributes of a directory with a valid lease.
 func (ls *dirLeases) attr(fh []byte) (a proto.Attr, ok bool) {
 	ls.mu.Lock()
@@ -149,7 +156,7 @@ func (ls *dirLeases) note(asked ticket, fh []byte, a proto.Attr) {
 	d.attr, d.asked = a, asked
 }
 
-// noteName records what a LOOKUP has found, if anything, after the GETATTR of dir in the same request.
+// noteName records what a LOOKUP has found, if anything, after the GETATTR of dir in the same request. Without one, dir is zero.
 func (ls *dirLeases) noteName(dir proto.Attr, name string, found proto.Attr) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

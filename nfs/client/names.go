@@ -107,15 +107,22 @@ func (c *Client) lookup(by Caller, dir []byte, name string) (proto.Attr, error) 
 	}
 	var asked ticket
 	var a proto.Attr
+	leased := c.leases.has(dir) // then the name is kept, with the attributes for which it is true
 	err := c.do(by, request{func(o *ops) {
 		asked = c.leases.ticket()
-		o.putfh(dir)
-		o.getattr(leasedAttrs)
+		if o.putfh(dir); leased {
+			o.getattr(leasedAttrs)
+		}
 		o.op(proto.OpLookup)
 		o.e.String(name)
 		o.getattr(leasedAttrs)
-	}, func(r *results) error {
-		d, err := c.noteAttr(r, asked, dir)
+	}, func(r *results) (err error) {
+		var d proto.Attr
+		if leased {
+			d, err = c.noteAttr(r, asked, dir)
+		} else {
+			err = r.putfh()
+		}
 		if err != nil {
 			return err
 		}

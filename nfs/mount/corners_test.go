@@ -2,6 +2,7 @@ package mount
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -252,6 +253,36 @@ func TestAttributesAreNeverOld(t *testing.T) {
 		must(t, unix.Close(fd))
 		if int(byFD.Uid) != i || int(byName.Uid) != i {
 			t.Fatalf("the owner is %d and %d, not %d", byFD.Uid, byName.Uid, i)
+		}
+	}
+}
+
+// Directories that have not changed for a while are leased. Both hosts still see each change at once.
+func TestLeasedDirectoriesAreNeverOld(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	hosts := []string{v.mount(1), v.mount(2)}
+	changes := []func(dir string) error{
+		func(dir string) error { return os.Chmod(dir, 0o700) },
+		func(dir string) error { return os.WriteFile(dir+"/journal", nil, 0o644) },
+		func(dir string) error { return os.Rename(dir, dir+".old") },
+		os.Remove,
+	}
+	path := func(host, i int) string { return fmt.Sprintf("%s/%d/d", hosts[host], i) }
+	look := func(dir string) string {
+		var st unix.Stat_t
+		journal, err := unix.Stat(dir+"/journal", &unix.Stat_t{}), unix.Stat(dir, &st)
+		return fmt.Sprint(journal, err, st.Mode)
+	}
+	for i := range 10 * len(changes) {
+		must(t, os.MkdirAll(path(1, i), 0o755))
+	}
+	time.Sleep(2100 * time.Millisecond)
+	for i := range 10 * len(changes) {
+		before := look(path(0, i))
+		must(t, changes[i/2%len(changes)](path(i%2, i)))
+		if here, there := look(path(0, i)), look(path(1, i)); here == before || here != there {
+			t.Errorf("after change %d the hosts see %q and %q; before %q", i, here, there, before)
 		}
 	}
 }
