@@ -25,7 +25,8 @@ func (j *job) wait() error {
 }
 
 // add runs store in a goroutine. That must call earlier, which returns when the jobs before have ended, with their error.
-// add returns when there is room for the next message, or with the error of a job.
+// add returns when there is room for the next message, which it leaves beside a single job of any size, or with the error
+// of a job.
 func (b *backlog) add(size int, store func(earlier func() error) error) error {
 	var previous *job
 	if len(b.jobs) > 0 {

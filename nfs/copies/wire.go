@@ -366,10 +366,11 @@ func (y *Copy) receiveRecords(r io.Reader, c io.WriteCloser) error {
 		return keep(y.backlog.drain)
 	}
 	return y.backlog.add(len(frames), func(earlier func() error) error {
-		err := keep(earlier)
-		if buffer.Free(frames); err != nil {
+		if err := keep(earlier); err != nil { // the log may still be reading the frames
 			c.Close() // ends the read of the next message
+			return err
 		}
-		return err
+		buffer.Free(frames)
+		return nil
 	})
 }

@@ -63,6 +63,11 @@ func (v *Volume) Deallocate(ino Ino, off, n uint64) (lsn uint64, err error) {
 	return v.Commit(ino)
 }
 
+// maxZeros limits the bytes of a record of punch.
+const maxZeros = 1 << 20
+
+var zeros [maxZeros]byte
+
 // punch frees a range from off on, with at most one record of zeros, and returns how far it has got. Called by withRange.
 func (v *Volume) punch(ino Ino, f *file, size, off, end uint64) (next uint64, err error) {
 	h, err := v.files.handle(ino, f, size, false)
@@ -74,7 +79,7 @@ func (v *Volume) punch(ino Ino, f *file, size, off, end uint64) (next uint64, er
 		return 0, v.fail(err)
 	}
 	if from := uint64(data); err == nil && from < end {
-		end = min(end, (from/zeroAhead+1)*zeroAhead) // so no block is divided between two calls
+		end = min(end, (from/maxZeros+1)*maxZeros) // so no block is divided between two calls
 		wait, err := v.guard(ino, f, from, end-from)
 		if err == nil {
 			_, _, err = v.writeGuarded([]*Record{{Op: OpWrite, Ino: ino, Off: from, Data: zeros[:end-from]}}, f, true, wait)

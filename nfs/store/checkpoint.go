@@ -35,6 +35,9 @@ func (v *Volume) Checkpoint() error {
 	if err != nil {
 		return err
 	}
+	if !v.hasRoomFor(v.wal.limit) {
+		v.trimSegments()
+	}
 	if err := v.files.sync(dirty); err != nil {
 		return err
 	}
@@ -79,6 +82,16 @@ func replaceFile(path string, parts ...[]byte) error {
 	return durable.SyncDir(filepath.Dir(path))
 }
 
+// trimSegments frees the disk space after the records of closed segments, which a checkpoint may need. It does no harm if that fails.
+func (v *Volume) trimSegments() {
+	segs, _ := segments(v.dir)
+	for i, s := range segs {
+		if used, known := v.wal.length(s); known && i+1 < len(segs) {
+			_ = os.Truncate(s.path, used)
+		}
+	}
+}
+
 // dropSegments deletes log segments without records after last. It keeps the disk space of one if the volume is
 // written so much that the next one will need it.
 func (v *Volume) dropSegments(last uint64) error {
@@ -87,8 +100,8 @@ func (v *Volume) dropSegments(last uint64) error {
 		return err
 	}
 	spare := filepath.Join(v.dir, spareName)
-	for i, s := range segs {
-		if i+1 == len(segs) || segs[i+1].first > last+1 {
+	for _, s := range segs {
+		if s.last > last {
 			continue
 		}
 		used, _ := v.wal.length(s)

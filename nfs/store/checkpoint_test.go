@@ -6,9 +6,12 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"appliance/nfs/xdr"
 )
 
 // A fast writer gets a checkpoint after a pause or a long log, whichever comes first, and sooner on a full disk.
@@ -94,5 +97,55 @@ func TestRestOfAReusedSegment(t *testing.T) {
 	segs, _ := segments(dir)
 	if st, err := os.Stat(segs[len(segs)-1].path); err != nil || st.Size() > 0 || len(v.wal.older) > 1 {
 		t.Errorf("the last segment is not empty, or lengths of others are left: %v, %v", err, v.wal.older)
+	}
+}
+
+// The rest of a reused segment has data of apps. It is not read, even if it looks like the next record.
+func TestNoRecordsAfterTheEndOfASegment(t *testing.T) {
+	dir := t.TempDir()
+	v := open(t, dir, Options{})
+	ino := create(t, v, "f")
+	last, err := v.wal.rotate()
+	if err != nil {
+		t.Fatal(err)
+	}
+	put(t, v, ino, 0, []byte("real"))
+	var body xdr.Encoder
+	(&Record{LSN: last + 1, Op: OpWrite, Ino: ino}).encodeHead(&body)
+	body.B = append(body.B, "left"...)
+	segs, _ := segments(dir)
+	records, _ := os.ReadFile(segs[0].path)
+	used, _ := v.wal.length(segs[0])
+	if err := os.WriteFile(segs[0].path, append(appendHead(records[:used], body.B), body.B...), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var shipped []byte
+	err = v.ReadLog(0, last+1, func(frames []byte, _ uint64) error { shipped = append(shipped, frames...); return nil })
+	if err != nil || !bytes.HasSuffix(shipped, []byte("real")) {
+		t.Error("a copy does not get the real record", err)
+	}
+	crash(v)
+	v = open(t, dir, Options{})
+	defer v.Close()
+	if got := content(t, v, ino); string(got) != "real" {
+		t.Errorf("after a crash the file has %q", got)
+	}
+}
+
+// On a full disk a checkpoint first frees what the log does not use, also if it fails after that.
+func TestSegmentsShrinkOnAFullDisk(t *testing.T) {
+	dir := t.TempDir()
+	v := open(t, dir, Options{})
+	defer v.Close()
+	create(t, v, "f")
+	v.files.syncDir = func(string) error { return syscall.ENOSPC }
+	v.mu.Lock()
+	v.space.reserve = v.space.total
+	v.mu.Unlock()
+	if v.Checkpoint() == nil {
+		t.Fatal("it has not failed")
+	}
+	if st, err := os.Stat(segmentPath(dir, 1)); err != nil || st.Size() > diskBlock {
+		t.Error("the segment has not shrunk", err)
 	}
 }

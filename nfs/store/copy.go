@@ -106,8 +106,8 @@ func (v *Volume) ReadLog(after, to uint64, emit func(frames []byte, last uint64)
 	if err != nil {
 		return err
 	}
-	for i, s := range segs {
-		if i+1 < len(segs) && segs[i+1].first <= after+1 {
+	for _, s := range segs {
+		if s.last <= after {
 			continue
 		}
 		if after >= to {
@@ -116,7 +116,7 @@ func (v *Volume) ReadLog(after, to uint64, emit func(frames []byte, last uint64)
 		if s.first > after+1 {
 			break
 		}
-		if after, err = readPieces(s.path, after, to, emit); err != nil {
+		if after, err = readPieces(s.path, after, min(to, s.last), emit); err != nil {
 			return err
 		}
 	}
@@ -236,8 +236,10 @@ func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err er
 		v.adopting.RUnlock()
 		return 0, nil, err
 	}
+	v.received.Add(2 * grows)
 	return last, func() error {
 		defer v.adopting.RUnlock()
+		defer v.received.Add(-(2 * grows))
 		err := v.Wait(last) // fails if the volume has stopped; then earlier records may be missing
 		for i := 0; err == nil && i < len(records); i++ {
 			err = v.stopAfter(cause(v.redo(records[i], true)))

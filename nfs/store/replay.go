@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"math"
 	"os"
 	"path/filepath"
 	"sort"
@@ -20,6 +21,7 @@ var errTorn = errors.New("torn record")
 type segment struct {
 	path  string
 	first uint64
+	last  uint64 // LSN before the next segment. What follows it in the file is old, and may be data that looks like records
 }
 
 func segments(dir string) ([]segment, error) {
@@ -33,9 +35,12 @@ func segments(dir string) ([]segment, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s is not a log segment: move it away", n)
 		}
-		out = append(out, segment{n, first})
+		out = append(out, segment{n, first, math.MaxUint64})
 	}
 	sort.Slice(out, func(i, j int) bool { return out[i].first < out[j].first })
+	for i := 1; i < len(out); i++ {
+		out[i-1].last = out[i].first - 1
+	}
 	return out, nil
 }
 
@@ -49,7 +54,7 @@ func replay(dir string, lsn uint64, apply func(*Record) error) (last uint64, err
 	}
 	last = lsn
 	for i, s := range segs {
-		if i+1 < len(segs) && segs[i+1].first <= lsn+1 {
+		if s.last <= lsn {
 			continue // completely contained in the snapshot
 		}
 		if s.first > last+1 {
@@ -59,13 +64,13 @@ func replay(dir string, lsn uint64, apply func(*Record) error) (last uint64, err
 			if r.LSN <= last {
 				return nil
 			}
-			if r.LSN != last+1 {
+			if r.LSN != last+1 || r.LSN > s.last {
 				return errTorn
 			}
 			last = r.LSN
 			return apply(r)
 		})
-		if errors.Is(err, errTorn) && (i+1 == len(segs) || segs[i+1].first == last+1) {
+		if errors.Is(err, errTorn) && (i+1 == len(segs) || s.last == last) {
 			err = truncate(s.path, end)
 		}
 		if err != nil {

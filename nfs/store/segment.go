@@ -14,8 +14,6 @@ import (
 // longer also has to write the file system's journal, which takes longer than the data.
 const zeroAhead = 1 << 20
 
-var zeros [zeroAhead]byte
-
 // osFile is a log segment on disk. After the last record there may be zeros or old records.
 type osFile struct {
 	f    *os.File

@@ -204,3 +204,25 @@ func TestCopyReportsAFullDisk(t *testing.T) {
 		crash(y)
 	}
 }
+
+// Records that a copy has received count as used disk space until they are applied.
+func TestReceivedRecordsUseSpace(t *testing.T) {
+	v, y := open(t, t.TempDir(), Options{}), open(t, t.TempDir(), Options{})
+	defer v.Close()
+	defer y.Close()
+	const size = 1 << 20
+	put(t, v, create(t, v, "f"), 0, make([]byte, size))
+	err := v.ReadLog(0, v.Position().LSN, func(frames []byte, _ uint64) error {
+		_, apply, err := y.Receive(frames)
+		if err != nil {
+			return err
+		}
+		if owed := y.space.owed(); owed < 2*size {
+			t.Errorf("%d bytes count", owed)
+		}
+		return apply()
+	})
+	if owed := y.space.owed(); err != nil || owed != 0 {
+		t.Errorf("at the end %d bytes count: %v", owed, err)
+	}
+}

@@ -69,7 +69,8 @@ type Volume struct {
 	lostAt atomic.Uint64 // no block with sumLost has changed after this LSN
 	scrub  scrubState
 
-	adopting sync.RWMutex // read-locked while the log has records that are not in the table, see Receive
+	adopting sync.RWMutex  // read-locked while the log has records that are not in the table, see Receive
+	received atomic.Uint64 // bytes of disk space that these may need, in the log and in data files
 
 	end     context.CancelFunc
 	stopped chan struct{}
@@ -91,7 +92,7 @@ func Open(dir string, o Options) (*Volume, error) {
 	v := &Volume{o: o, dir: dir, lock: lock, files: newFiles(dir), stopped: make(chan struct{})}
 	v.Tree = Tree{pins: map[Ino]int{}, maxBytes: o.MaxBytes, clock: o.Now, stop: v.fail,
 		room: v.allot, log: func(r *Record) error { return v.wal.append(r) }, dispose: v.discard}
-	v.space = space{dir: dir, reserve: o.Reserve, now: o.Now, owed: v.files.owed}
+	v.space = space{dir: dir, reserve: o.Reserve, now: o.Now, owed: func() uint64 { return v.files.owed() + v.received.Load() }}
 	if err := v.load(); err != nil {
 		v.files.close()
 		unlockDir(lock)
