@@ -30,6 +30,7 @@ type dirLeases struct {
 type dirLease struct {
 	holder        *client   // the last one
 	until, others time.Time // when its lease expires, and those of the holders before
+	barred        time.Time // there is no new lease until then, since a change has waited; it may have failed and come again
 }
 
 func newDirLeases() *dirLeases {
@@ -50,10 +51,10 @@ func (c *compound) leaseDir(a store.Attr) bool {
 	if now, err := x.vol.Attr(a.Ino); err != nil || now.Change != a.Change {
 		return false
 	}
-	if ls.changing[a.Ino] > 0 || ls.changing[a.Parent] > 0 || len(ls.dirs) >= maxDirLeases {
+	l := ls.dirs[a.Ino]
+	if ls.changing[a.Ino] > 0 || ls.changing[a.Parent] > 0 || time.Now().Before(l.barred) || len(ls.dirs) >= maxDirLeases {
 		return false
 	}
-	l := ls.dirs[a.Ino]
 	if l.holder != c.client {
 		l.holder, l.others = c.client, l.until
 	}
@@ -71,17 +72,18 @@ type changeOf struct {
 // awaitLeases returns when no other client has a lease on the directories among these. None gets one until done is called.
 func (c *compound) awaitLeases(changes ...changeOf) (done func()) {
 	ls := c.x.leases
-	var until time.Time
+	var wait time.Duration
 	await := func(dir store.Ino) {
 		l := ls.dirs[dir]
+		end := l.until
 		if l.holder == c.client {
-			l.until = l.others // a client does not use its own while it changes anything
+			end = l.others // a client does not use its own while it changes anything
 		}
-		for _, t := range []time.Time{l.until, ls.inherited} {
-			if t.After(until) {
-				until = t
-			}
+		if time.Until(end) > 0 {
+			l.barred = end.Add(dirQuiet)
+			ls.dirs[dir] = l
 		}
+		wait = max(wait, time.Until(end), time.Until(ls.inherited))
 	}
 	ls.mu.Lock()
 	for _, ch := range changes {
@@ -93,7 +95,7 @@ func (c *compound) awaitLeases(changes ...changeOf) (done func()) {
 		}
 	}
 	ls.mu.Unlock()
-	time.Sleep(time.Until(until))
+	time.Sleep(wait)
 	return func() {
 		ls.mu.Lock()
 		defer ls.mu.Unlock()
@@ -111,7 +113,7 @@ func (ls *dirLeases) sweep() {
 	defer ls.mu.Unlock()
 	now := time.Now()
 	for ino, l := range ls.dirs {
-		if now.After(l.until) {
+		if now.After(l.until) && now.After(l.barred) {
 			delete(ls.dirs, ino)
 		}
 	}

@@ -273,3 +273,23 @@ func TestLeasesOutliveTheirServer(t *testing.T) {
 		}
 	})
 }
+
+// A change that fails leaves the directory as quiet as it was.
+func TestFailingChangesWaitOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		a, b := r.host("a"), r.host("b")
+		a.mkdirs("d/e")
+		time.Sleep(dirQuiet)
+		began := time.Now()
+		for range 10 {
+			_, _ = a.walk("d")
+			if err := b.Remove(never, nil, "d"); err != proto.ErrNotEmpty {
+				t.Fatal(err)
+			}
+		}
+		if took := time.Since(began); took != dirLeaseTime {
+			t.Error("ten of them take", took)
+		}
+	})
+}
