@@ -119,8 +119,8 @@ chaos-vip: build ## move the virtual address ten times and lose its holder ten t
 chaos-long: build-skewed ## an hour of all scenarios in random orders from SEED, with a look at growth (root; LONG=1h)
 	$(ROOT) bin/appliance-skewed chaos run all --for $(LONG) --seed $(SEED)
 
-bench: build ## print the table of targets, measured in a lab (root), then simulate SEEDS=50 clusters; ROWS=kv,watch: only these rows
-	@$(ROOT) env "CONSUL=$(CONSUL)" bin/appliance lab bench $(if $(ROWS),--rows $(ROWS)); code=$$?; [ -z "$(ROWS)" ] || exit $$code; $(MAKE) --no-print-directory bench-start bench-proxy bench-vip bench-volumes sim || code=1; exit $$code
+bench: build ## print the table of targets, measured in a lab (root), then simulate SEEDS=50 clusters, and with QEMU run bench-kernel; ROWS=kv,watch: only these rows
+	@$(ROOT) env "CONSUL=$(CONSUL)" bin/appliance lab bench $(if $(ROWS),--rows $(ROWS)); code=$$?; [ -z "$(ROWS)" ] || exit $$code; $(MAKE) --no-print-directory bench-start bench-proxy bench-vip bench-volumes sim $(if $(shell command -v qemu-system-x86_64),bench-kernel) || code=1; exit $$code
 
 bench-start: ## compare the start of a container, and connections to apps by name, with those of Docker (root)
 	$(ROOT) env "PATH=$$PATH" go test ./sched/runtime/backend -run '^$$' -bench . -benchtime 30x
