@@ -174,7 +174,8 @@ func sameVersion(a, b proto.Attr) bool { return a.Change == b.Change && a.Ctime 
 
 // grow counts an addition. Called with mu held.
 func (ls *dirLeases) grow() {
-	if ls.size++; ls.dirs == nil || ls.size > maxLeased {
+	ls.size++
+	if ls.dirs == nil || ls.size > maxLeased {
 		ls.dirs, ls.recent, ls.size = map[store.Ino]*leasedDir{}, nil, 0
 	}
 }

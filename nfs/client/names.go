@@ -48,11 +48,12 @@ func (c *Client) noteAttr(r *results, asked ticket, fh []byte) (a proto.Attr, er
 	return a, err
 }
 
-func (c *Client) attrs(by Caller, fh []byte, want proto.Bitmap) (proto.Attr, error) {
+// Statfs returns the volume's space. It asks the server, also during a delegation.
+func (c *Client) Statfs(by Caller) (proto.Attr, error) {
 	var a proto.Attr
 	err := c.do(by, request{func(o *ops) {
-		o.putfh(fh)
-		o.getattr(want)
+		o.putfh(nil)
+		o.getattr(proto.FSAttrs)
 	}, func(r *results) (err error) {
 		if err = r.putfh(); err == nil {
 			a, err = r.attr()
@@ -110,7 +111,8 @@ func (c *Client) lookup(by Caller, dir []byte, name string) (proto.Attr, error) 
 	leased := c.leases.has(dir) // then the name is kept, with the attributes for which it is true
 	err := c.do(by, request{func(o *ops) {
 		asked = c.leases.ticket()
-		if o.putfh(dir); leased {
+		o.putfh(dir)
+		if leased {
 			o.getattr(leasedAttrs)
 		}
 		o.op(proto.OpLookup)

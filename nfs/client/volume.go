@@ -51,9 +51,6 @@ func (c *Client) Getattr(by Caller, fh []byte) (proto.Attr, error) {
 		func() (proto.Attr, error) { return c.getattr(by, fh) })
 }
 
-// Statfs returns the volume's space.
-func (c *Client) Statfs(by Caller) (proto.Attr, error) { return c.attrs(by, nil, proto.FSAttrs) }
-
 // Setattr changes attributes. f is the open file if there is one.
 func (c *Client) Setattr(by Caller, fh []byte, f *File, set proto.SetAttr) (proto.Attr, error) {
 	return do1(c, by, func(d *delegation) (proto.Attr, error) { return d.setattr(by, fh, set) },

@@ -87,7 +87,8 @@ func (c *compound) awaitLeases(changes ...changeOf) (done func()) {
 	}
 	ls.mu.Lock()
 	for _, ch := range changes {
-		if ls.changing[ch.in.Ino]++; ch.in.Kind == proto.Dir {
+		ls.changing[ch.in.Ino]++
+		if ch.in.Kind == proto.Dir {
 			await(ch.in.Ino)
 		}
 		if a, _, err := c.x.vol.Lookup(ch.in.Ino, ch.name); err == nil {
@@ -100,7 +101,8 @@ func (c *compound) awaitLeases(changes ...changeOf) (done func()) {
 		ls.mu.Lock()
 		defer ls.mu.Unlock()
 		for _, ch := range changes {
-			if ls.changing[ch.in.Ino]--; ls.changing[ch.in.Ino] == 0 {
+			ls.changing[ch.in.Ino]--
+			if ls.changing[ch.in.Ino] == 0 {
 				delete(ls.changing, ch.in.Ino)
 			}
 		}

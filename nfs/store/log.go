@@ -218,7 +218,9 @@ func (w *wal) lead(sync bool) {
 	err := w.commit(b)
 	w.mu.Lock()
 	w.busy = false
-	if w.segLen += int64(b.Bytes); w.segLen > w.limit && w.segLen-int64(b.Bytes) <= w.limit {
+	before := w.segLen
+	w.segLen += int64(b.Bytes)
+	if before <= w.limit && w.segLen > w.limit {
 		select {
 		case w.long <- struct{}{}:
 		default:

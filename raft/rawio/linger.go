@@ -53,7 +53,8 @@ func (l *lingerer) around(read func(fd uintptr) (done bool)) func(uintptr) bool 
 			l.yield()
 			done = linger(fd) && read(fd)
 		}
-		if first = false; !done {
+		first = false
+		if !done {
 			l.yielded = time.Time{}
 		}
 		l.quick = time.Since(began) < lingerTime
