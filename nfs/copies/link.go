@@ -37,13 +37,13 @@ func newLink(node string, c net.Conn, acked uint64) *link {
 // takesAtOnce reports whether a batch can be sent without waiting: it is small, and the copy has answered all before, so
 // the buffer of the socket is empty. Called with mu held, like push and end.
 func (l *link) takesAtOnce(b *batch) bool {
-	return l.idle && !l.gone && !l.ask && len(l.queue) == 0 && len(l.sent) == 0 && len(b.message) > 0 && len(b.message) <= atOnce
+	return l.idle && !l.gone && !l.ask && len(l.queue) == 0 && len(l.sent) == 0 && len(b.messages) == 1 && b.bytes <= atOnce
 }
 
 // sendAtOnce saves the time to wake sendNew. The copy begins to write about when the primary does.
 func (p *Primary) sendAtOnce(l *link, b *batch) {
 	_ = l.conn.SetWriteDeadline(time.Now().Add(p.Late)) // fails like Write
-	_, err := l.conn.Write(b.message)
+	_, err := l.conn.Write(b.messages[0])
 	_ = l.conn.SetWriteDeadline(time.Time{})
 	if err == nil {
 		return
@@ -55,14 +55,14 @@ func (p *Primary) sendAtOnce(l *link, b *batch) {
 }
 
 func (l *link) push(b *batch) {
-	if len(b.message) == 0 || l.gone {
+	if b.bytes == 0 || l.gone {
 		return
 	}
 	b.users++
 	if l.queue = append(l.queue, b); l.queued > 2*maxQueued { // it does not count, or is late
 		l.end()
 	}
-	l.queued += len(b.message)
+	l.queued += b.bytes
 }
 
 func (l *link) end() {
@@ -71,14 +71,18 @@ func (l *link) end() {
 	l.conn.Close()
 }
 
-// send sends a message that the copy answers.
-func (p *Primary) send(l *link, message []byte) error {
-	p.mu.Lock()
-	l.sent = append(l.sent, time.Now())
-	p.mu.Unlock()
-	l.wakeAcks()
-	_, err := l.conn.Write(message)
-	return err
+// send sends messages, each of which the copy answers.
+func (p *Primary) send(l *link, messages ...[]byte) error {
+	for _, message := range messages {
+		p.mu.Lock()
+		l.sent = append(l.sent, time.Now())
+		p.mu.Unlock()
+		l.wakeAcks()
+		if _, err := l.conn.Write(message); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // acks reads the answers of a copy, except for those that collect gets, until the connection ends.

@@ -115,3 +115,35 @@ func TestAnswerIsReadWhileThePrimaryWaitsForItsDisk(t *testing.T) {
 		}
 	}
 }
+
+// bounded is a connection that fails the test for a message with more than one large write.
+type bounded struct {
+	net.Conn
+	t *testing.T
+}
+
+func (b bounded) Write(message []byte) (int, error) {
+	if len(message) >= 2*proto.MaxIO {
+		b.t.Errorf("a message of %d bytes", len(message))
+	}
+	return b.Conn.Write(message)
+}
+
+// Messages as large as a batch have so many sizes that their memory is hardly used again: both sides needed 450 MB.
+func TestLargeBatchIsSentInPieces(t *testing.T) {
+	_, v, p, ino := leadWith(t, func(c net.Conn) net.Conn { return bounded{c, t} })
+	for i := range uint64(2 * maxBacklog / proto.MaxIO) {
+		if _, err := v.Write(ino, i*proto.MaxIO, make([]byte, proto.MaxIO), false, store.Origin{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := v.Sync(); err != nil {
+		t.Fatal(err)
+	}
+	last := v.Position().LSN
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if has := p.links["b"].acked; has != last {
+		t.Errorf("record %d is acknowledged, the copy has %d", last, has)
+	}
+}

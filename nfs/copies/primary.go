@@ -79,22 +79,27 @@ type Primary struct {
 
 type batch struct {
 	first, last uint64
-	message     []byte // for the copies; nil if there are no records
-	users       int    // the primary while it is the newest one, and the links that have not sent it; guarded by Primary.mu
+	messages    [][]byte // for the copies
+	bytes       int      // of their records
+	users       int      // the primary while it is the newest one, and the links that have not sent it; guarded by Primary.mu
 }
 
+// newBatch divides a large batch. So a copy writes its beginning while the rest arrives, and both sides can use the memory of
+// earlier messages, which have about the same size.
 func newBatch(b store.Batch) *batch {
-	out := &batch{first: b.First, last: b.Last, users: 1}
-	if b.Bytes > 0 {
-		out.message = encodeRecords(b.Frames...)
+	out := &batch{first: b.First, last: b.Last, bytes: b.Bytes, users: 1}
+	for frames := range b.Pieces() {
+		out.messages = append(out.messages, encodeRecords(frames...))
 	}
 	return out
 }
 
-// release frees the message after its last use. Links that end leave that to the garbage collector.
+// release frees the messages after their last use. Links that end leave that to the garbage collector.
 func (b *batch) release() {
 	if b.users--; b.users == 0 {
-		buffer.Free(b.message)
+		for _, message := range b.messages {
+			buffer.Free(message)
+		}
 	}
 }
 
@@ -488,11 +493,11 @@ func (p *Primary) sendNew(ctx context.Context, l *link) error {
 			}
 		}
 		for _, b := range queue {
-			if err := p.send(l, b.message); err != nil {
+			if err := p.send(l, b.messages...); err != nil {
 				return err
 			}
 			p.mu.Lock()
-			l.queued -= len(b.message)
+			l.queued -= b.bytes
 			b.release()
 			p.changed()
 			p.mu.Unlock()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"iter"
 	"os"
 	"path/filepath"
 	"sync"
@@ -21,6 +22,29 @@ type Batch struct {
 	Frames             [][]byte // header, body, header, body, ... as in the log file; must not be modified
 	Bytes              int
 	Sync               bool // a request waits for durability
+}
+
+// Pieces returns Frames in consecutive parts of whole records. Each has at most the bytes of the largest record, a little
+// more than 1 MiB.
+func (b Batch) Pieces() iter.Seq[[][]byte] {
+	return func(yield func([][]byte) bool) {
+		first, size, left := 0, 0, 0 // of the piece; left are bytes of its last frame
+		for i, part := range b.Frames {
+			if left <= 0 {
+				left = frameHead + int(binary.BigEndian.Uint32(part))
+				if size += left; size > frameHead+maxRecord {
+					if !yield(b.Frames[first:i]) {
+						return
+					}
+					first, size = i, left
+				}
+			}
+			left -= len(part)
+		}
+		if size > 0 {
+			yield(b.Frames[first:])
+		}
+	}
 }
 
 // Shipper sends batches to the replicas, in order, before anything in them is acknowledged.

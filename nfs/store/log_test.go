@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"appliance/nfs/buffer"
+	"appliance/nfs/proto"
 )
 
 // busyDisk is a segment during each of whose writes as much more arrives.
@@ -99,6 +100,39 @@ func testSegment(t *testing.T, direct bool) {
 		}
 		if got, err := os.ReadFile(path); err != nil || !bytes.HasPrefix(got, want) || len(bytes.Trim(got[len(want):], "\x00")) > 0 {
 			t.Fatalf("after %d batches the file has not their %d bytes and zeros: %v", i+1, len(want), err)
+		}
+	}
+}
+
+// A copy reads each piece by itself, so none may end inside a record.
+func TestPiecesOfABatch(t *testing.T) {
+	r, data := rand.New(rand.NewPCG(1, 2)), make([]byte, proto.MaxIO)
+	for records := range 30 {
+		w := &wal{}
+		for range records {
+			if err := w.append(&Record{Op: OpWrite, Data: data[:len(data)>>[]int{0, 1, 2, 8, 30}[r.IntN(5)]]}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		next, room := uint64(0), 0 // room is what the piece before has left
+		for parts := range (Batch{Frames: w.buf}).Pieces() {
+			piece := bytes.Join(parts, nil)
+			if first, _ := firstFrame(piece); len(first) <= room || len(piece) > frameHead+maxRecord {
+				t.Fatalf("a piece of %d bytes begins with a record of %d; the one before had room for %d", len(piece), len(first), room)
+			}
+			for room = frameHead + maxRecord - len(piece); len(piece) > 0; next++ {
+				frame, err := firstFrame(piece)
+				if err != nil {
+					t.Fatal(err)
+				}
+				if record, err := decodeRecord(frame[frameHead:]); err != nil || record.LSN != next {
+					t.Fatalf("record %d is missing: %v", next, err)
+				}
+				piece = piece[len(frame):]
+			}
+		}
+		if next != w.next {
+			t.Fatalf("the pieces have %d of %d records", next, w.next)
 		}
 	}
 }
