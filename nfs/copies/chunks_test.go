@@ -61,6 +61,7 @@ func TestReturningCopyGetsWhatHasChanged(t *testing.T) {
 	if _, err := v.Remove(store.Root, "59", store.Origin{}); err != nil {
 		t.Fatal(err)
 	}
+	c.later.Store(true)
 	if err := v.Checkpoint(); err != nil {
 		t.Fatal(err)
 	}

@@ -36,6 +36,15 @@ type cluster struct {
 
 	sent atomic.Int64 // bytes from primaries
 	cuts atomic.Int64 // so many connections are lost after cutAfter bytes
+
+	later atomic.Bool // store.Retention has passed
+}
+
+func (c *cluster) now() time.Time {
+	if c.later.Load() {
+		return time.Now().Add(store.Retention)
+	}
+	return time.Now()
 }
 
 const cutAfter = 1 << 20
@@ -153,7 +162,7 @@ func newCluster(t *testing.T) *cluster {
 	c := &cluster{t: t, dir: dir, cut: map[string]bool{}, conns: map[string][]net.Conn{}, busy: map[string]*sync.Mutex{"a": {}, "b": {}, "c": {}}, copies: map[string]*Copy{}}
 	for _, n := range nodes {
 		c.copies[n] = New(c.path(n), 1<<20, func([]byte) (store.Options, error) {
-			return store.Options{Reserve: 1 << 20, Checkpoint: 256 << 10}, nil
+			return store.Options{Reserve: 1 << 20, Checkpoint: 256 << 10, Now: c.now}, nil
 		}, slog.New(slog.DiscardHandler))
 	}
 	t.Cleanup(func() {

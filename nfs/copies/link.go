@@ -157,7 +157,7 @@ func (p *Primary) readAnswer(l *link) error {
 	}
 	if err == nil {
 		l.acked = max(l.acked, lsn)
-		p.heard[l.node], l.sent = l.sent[0], l.sent[1:]
+		p.acked[l.node], p.heard[l.node], l.sent = l.acked, l.sent[0], l.sent[1:]
 	} else {
 		l.end()
 	}

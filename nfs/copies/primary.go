@@ -71,9 +71,11 @@ type Primary struct {
 	follows  map[string]context.CancelFunc // copies that are wanted
 	lost     map[string]bool               // copies whose connection has ended
 	heard    map[string]time.Time          // when the last message was sent that a copy has answered
+	acked    map[string]uint64             // LSN in that answer
 	last     *batch                        // the newest one; all before are in the log's files
 	retrying bool                          // recordAgain runs
 
+	began uint64    // LSN before the first batch
 	after time.Time // the previous primary may answer until then
 }
 
@@ -114,14 +116,14 @@ func Lead(c Config, v *store.Volume, file []byte, epoch uint64, inSync []string,
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
-	p := &Primary{Config: c, volume: v, file: file, after: after, recorded: slices.Clone(inSync), links: map[string]*link{}, counted: map[string]bool{}, follows: map[string]context.CancelFunc{}, lost: map[string]bool{}, heard: map[string]time.Time{}}
+	p := &Primary{Config: c, volume: v, file: file, after: after, recorded: slices.Clone(inSync), links: map[string]*link{}, counted: map[string]bool{}, follows: map[string]context.CancelFunc{}, lost: map[string]bool{}, heard: map[string]time.Time{}, acked: map[string]uint64{}}
 	p.change.L, p.work.L = &p.mu, &p.mu
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	for _, node := range inSync {
 		p.counted[node] = true
 	}
-	end := v.Position().LSN
-	p.last = &batch{first: end + 1, last: end, users: 1}
+	p.began = v.Position().LSN
+	p.last = &batch{first: p.began + 1, last: p.began, users: 1}
 	again, err := v.Lead(p, epoch)
 	if again {
 		p.after = time.Time{}
@@ -222,6 +224,20 @@ func (p *Primary) Copied() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.recorded) > 0
+}
+
+// Acked implements store.Shipper. A copy that has not answered yet may be the previous primary, which has handed the volume
+// over before its restart.
+func (p *Primary) Acked() (lsns []uint64) {
+	if p.ctx.Err() != nil {
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for node := range p.follows {
+		lsns = append(lsns, cmp.Or(p.acked[node], p.began))
+	}
+	return lsns
 }
 
 // Confirm returns when it is certain that no other node has served the volume before the call, or with an error, as

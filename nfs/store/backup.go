@@ -60,7 +60,7 @@ func (v *Volume) BackupFor(node string, put Part) error {
 			return err
 		}
 	}
-	err := v.putLog(put)
+	err := v.putLog(put, h.after)
 	if !h.Held() {
 		return errOutrun
 	}
@@ -82,8 +82,8 @@ func (v *Volume) hold() (table []byte, sizes map[Ino]uint64, h *Hold) {
 	return v.t.Encode(), sizes, h
 }
 
-// putLog copies the log up to a moment after the last read of data.
-func (v *Volume) putLog(put Part) error {
+// putLog copies the log after an LSN, up to a moment after the last read of data.
+func (v *Volume) putLog(put Part, from uint64) error {
 	v.mu.RLock()
 	lsn := v.t.lsn
 	v.mu.RUnlock()
@@ -94,7 +94,7 @@ func (v *Volume) putLog(put Part) error {
 	if err != nil {
 		return err
 	}
-	for _, s := range segs {
+	for _, s := range after(segs, from) {
 		limit, known := v.wal.length(s)
 		if !known {
 			limit = math.MaxInt64
@@ -119,30 +119,6 @@ func putFile(put Part, path string, limit int64) error {
 	}
 	size := min(st.Size(), limit)
 	return put(filepath.Base(path), size, io.LimitReader(f, size))
-}
-
-// droppable returns up to which LSN the log may be dropped after a checkpoint at last. It ends all
-// holds if their part of the log is larger than the free space.
-func (v *Volume) droppable(last uint64) uint64 {
-	held := v.holds.first()
-	if held >= last {
-		return last
-	}
-	v.mu.Lock()
-	free, _ := v.space.usable(v.space.reserve)
-	v.mu.Unlock()
-	segs, err := segments(v.dir)
-	var size uint64
-	for _, s := range segs {
-		if st, err := os.Stat(s.path); err == nil {
-			size += uint64(st.Size())
-		}
-	}
-	if err == nil && size > free {
-		v.holds.end()
-		return last
-	}
-	return held
 }
 
 // dataReader reads the first bytes of a file, verified, and zeros where it is shorter by now: the

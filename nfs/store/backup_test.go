@@ -46,6 +46,9 @@ func TestBackupWhileInUse(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "copy")
 	err := v.Backup(func(name string, size int64, r io.Reader) error {
 		if strings.HasPrefix(name, "wal-") {
+			if segs, err := segments(v.dir); err != nil || len(segs) < 3 {
+				t.Errorf("the log was not kept: %v %v", segs, err)
+			}
 			return restorePart(dir, name, size, r)
 		}
 		change()
@@ -81,9 +84,6 @@ func TestBackupWhileInUse(t *testing.T) {
 	}
 	if c := copied.Clients(); len(c) > 0 {
 		t.Errorf("the copy waits for clients of the original: %v", c)
-	}
-	if segs, err := segments(v.dir); err != nil || len(segs) < 3 {
-		t.Errorf("the log was not kept: %v %v", segs, err)
 	}
 	change()
 	if segs, err := segments(v.dir); err != nil || len(segs) > 1 {

@@ -50,7 +50,8 @@ func (v *Volume) Checkpoint() error {
 	if err := writeSnapshot(v.dir, table); err != nil {
 		return err
 	}
-	return v.dropSegments(v.droppable(last))
+	v.old.endAt(last)
+	return v.dropOldLog()
 }
 
 func writeSnapshot(dir string, table []byte) error {
@@ -92,37 +93,6 @@ func (v *Volume) trimSegments() {
 	}
 }
 
-// dropSegments deletes log segments without records after last. It keeps the disk space of one if the volume is
-// written so much that the next one will need it.
-func (v *Volume) dropSegments(last uint64) error {
-	segs, err := segments(v.dir)
-	if err != nil {
-		return err
-	}
-	spare := filepath.Join(v.dir, spareName)
-	for _, s := range segs {
-		if s.last > last {
-			continue
-		}
-		used, _ := v.wal.length(s)
-		st, err := os.Stat(s.path)
-		switch {
-		case err != nil:
-		case used >= v.o.Checkpoint && used <= v.wal.limit+v.o.Checkpoint && v.hasRoomFor(st.Size()):
-			err = os.Rename(s.path, spare)
-		default:
-			if err = os.Remove(spare); err == nil || errors.Is(err, os.ErrNotExist) {
-				err = os.Remove(s.path)
-			}
-		}
-		if err != nil {
-			return err
-		}
-		v.wal.dropped(s)
-	}
-	return nil
-}
-
 // load reads the snapshot and replays the log into table and data files.
 func (v *Volume) load() error {
 	t, err := readSnapshot(v.dir)
@@ -137,6 +107,7 @@ func (v *Volume) load() error {
 		return err
 	}
 	v.t = t
+	v.old.endAt(t.lsn)
 	if err := v.files.checkSumsLSN(v.dir, t.lsn); err != nil {
 		return err
 	}

@@ -7,11 +7,9 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
-	"math"
 	"os"
 	"path/filepath"
 	"strconv"
-	"sync"
 )
 
 // Position is a place in a volume's log: the last record before it. Equal positions have equal
@@ -31,72 +29,6 @@ func (v *Volume) Precedes(p Position) bool {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	return p.LSN <= v.t.lsn && (p.Epoch == v.wal.epoch && p.LSN >= v.began.LSN || p.Epoch == v.began.Epoch && p.LSN <= v.began.LSN)
-}
-
-// A Hold keeps a part of the log that checkpoints would delete.
-type Hold struct {
-	in    *holds
-	after uint64
-}
-
-// holds are those of a volume. The zero value has none.
-type holds struct {
-	mu  sync.Mutex
-	all map[*Hold]bool
-}
-
-func (l *holds) add(after uint64) *Hold {
-	h := &Hold{l, after}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.all == nil {
-		l.all = map[*Hold]bool{}
-	}
-	l.all[h] = true
-	return h
-}
-
-// first returns the LSN after which the log is kept.
-func (l *holds) first() uint64 {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	out := uint64(math.MaxUint64)
-	for h := range l.all {
-		out = min(out, h.after)
-	}
-	return out
-}
-
-// end releases all.
-func (l *holds) end() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	clear(l.all)
-}
-
-// Release lets checkpoints delete the log. It may be called again.
-func (h *Hold) Release() {
-	h.in.mu.Lock()
-	defer h.in.mu.Unlock()
-	delete(h.in.all, h)
-}
-
-// Held reports whether the log is still there. It was deleted if it would have filled the disk.
-func (h *Hold) Held() bool {
-	h.in.mu.Lock()
-	defer h.in.mu.Unlock()
-	return h.in.all[h]
-}
-
-// Hold keeps the log after an LSN. It returns nil if a part of that is deleted already.
-func (v *Volume) Hold(after uint64) *Hold {
-	h := v.holds.add(after)
-	segs, err := segments(v.dir)
-	if err != nil || len(segs) == 0 || segs[0].first > after+1 {
-		h.Release()
-		return nil
-	}
-	return h
 }
 
 // ReadLog calls emit with the durable records after an LSN up to another one, in pieces as they are

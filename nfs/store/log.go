@@ -55,6 +55,8 @@ type Shipper interface {
 	Ship(b Batch) (wait func() error)
 	// Copied reports whether there is an in-sync replica, which could take the primary's place.
 	Copied() bool
+	// Acked returns the last LSN that each replica is known or likely to have, also one that is away. See Retention.
+	Acked() []uint64
 }
 
 // ErrFailed: the volume has stopped and refuses all requests. It is wrapped with the cause. The
@@ -175,12 +177,24 @@ func (w *wal) take(ship Shipper, epoch uint64) {
 	w.ship, w.epoch = ship, epoch
 }
 
+func (w *wal) shipper() Shipper {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.ship
+}
+
 // copied is Shipper.Copied.
 func (w *wal) copied() bool {
-	w.mu.Lock()
-	ship := w.ship
-	w.mu.Unlock()
+	ship := w.shipper()
 	return ship != nil && ship.Copied()
+}
+
+// acked is Shipper.Acked.
+func (w *wal) acked() []uint64 {
+	if ship := w.shipper(); ship != nil {
+		return ship.Acked()
+	}
+	return nil
 }
 
 // queue adds a frame in two parts. Called with mu held.

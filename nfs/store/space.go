@@ -35,15 +35,17 @@ const maxMargin = 4 << 30
 
 // margin returns how many bytes the volume leaves free above the reserve. They grow with its share of the disk, up to a
 // twentieth of that. So an app that writes without end is refused while smaller volumes still have space. Called with mu
-// held, like floor and copyFloor.
+// held, like used, floor and copyFloor.
 func (v *Volume) margin() uint64 {
 	s := &v.space
 	if s.total == 0 {
 		s.refresh(s.now())
 	}
-	used := float64(v.t.bytes) + float64(v.t.files())*bytesPerFile // sparse files can make it more than the disk has
-	return uint64(min(1, used/float64(s.total)) * float64(min(s.total/20, maxMargin)))
+	return uint64(min(1, v.used()/float64(s.total)) * float64(min(s.total/20, maxMargin)))
 }
+
+// used estimates the bytes of the volume's files. Sparse ones can make it more than the disk has.
+func (v *Volume) used() float64 { return float64(v.t.bytes) + float64(v.t.files())*bytesPerFile }
 
 // floor returns how many bytes a primary leaves free.
 func (v *Volume) floor() uint64 { return v.space.reserve + v.margin() }

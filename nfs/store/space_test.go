@@ -90,6 +90,7 @@ func TestQuotaLimitsFiles(t *testing.T) {
 type copied bool
 
 func (copied) Ship(Batch) func() error { return func() error { return nil } }
+func (copied) Acked() []uint64         { return nil }
 func (c copied) Copied() bool          { return bool(c) }
 
 // If others have filled the disk, a copy takes over. Only without one does the app get an error.

@@ -64,6 +64,7 @@ type Volume struct {
 	space space   // guarded by mu
 	trash []freed // data files to delete; guarded by mu
 	holds holds
+	old   oldLog
 	began Position // of the present epoch
 
 	lostAt atomic.Uint64 // no block with sumLost has changed after this LSN
@@ -206,7 +207,7 @@ func unlockDir(d *os.File) {
 	d.Close()
 }
 
-// background makes checkpoints and deletes the data of freed inodes until the volume is closed.
+// background makes checkpoints and deletes the data of freed inodes and the old log until the volume is closed.
 func (v *Volume) background(ctx context.Context) {
 	defer close(v.stopped)
 	if err := v.files.sweep(v.has); err != nil {
@@ -224,6 +225,9 @@ func (v *Volume) background(ctx context.Context) {
 		}
 		v.emptyTrash()
 		v.catchUp(v.files.behind)
+		if err := v.dropOldLog(); err != nil {
+			v.o.Log.Warn("volume: cannot delete log segments", "dir", v.dir, "err", err)
+		}
 		if v.checkpointDue(time.Since(last)) && v.wal.failure() == nil {
 			last = time.Now()
 			err := v.Checkpoint()
