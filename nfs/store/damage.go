@@ -6,7 +6,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
+	"time"
 )
 
 // Limits of Damaged. Further damage is reported when it is read again.
@@ -14,6 +16,36 @@ const (
 	maxDamage       = 16 // files
 	maxDamageOfFile = 16 // blocks
 )
+
+// maxDamageLines limits what a volume logs about damage in a minute. A lost data file has 256 damaged blocks for each MiB.
+const maxDamageLines = 32
+
+// damageLines counts them.
+type damageLines struct {
+	mu      sync.Mutex
+	minute  time.Time
+	logged  int // in that minute
+	omitted int // since the last one
+}
+
+// logDamage logs a warning about a block, unless there have been too many.
+func (v *Volume) logDamage(message string, attrs ...any) {
+	l := &v.damageLines
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if now := v.o.Now(); now.Sub(l.minute).Abs() >= time.Minute {
+		l.minute, l.logged = now, 0
+	}
+	if l.logged == maxDamageLines {
+		l.omitted++
+		return
+	}
+	if l.omitted > 0 {
+		attrs = append(attrs, "omitted", l.omitted)
+	}
+	l.logged, l.omitted = l.logged+1, 0
+	v.o.Log.Warn(message, attrs...)
+}
 
 // damagedError is an EIO that concerns one file.
 type damagedError struct {
@@ -139,7 +171,7 @@ func (v *Volume) Mend(ino Ino) (mended bool) {
 	defer v.files.release(f)
 	for _, b := range v.files.damagedBlocks(f) {
 		if err := v.mend(ino, b); err != nil {
-			v.o.Log.Warn("volume: a damaged block cannot be repaired", "file", v.files.path(ino), "block", b, "err", err)
+			v.logDamage("volume: a damaged block cannot be repaired", "file", v.files.path(ino), "block", b, "err", err)
 		} else {
 			mended = true
 		}
@@ -166,7 +198,7 @@ func (v *Volume) mend(ino Ino, block uint64) error {
 			failed = v.replaceBlock(ino, block, other)
 		}
 		if failed == nil {
-			v.o.Log.Info("volume: repaired a damaged block", "file", v.files.path(ino), "block", block)
+			v.logDamage("volume: repaired a damaged block", "file", v.files.path(ino), "block", block)
 			return nil
 		}
 		if failed != errOtherData {
@@ -208,8 +240,10 @@ func (v *Volume) replaceBlock(ino Ino, block uint64, other Block) error {
 	if err := h.Sync(); err != nil { // the log does not have it
 		return v.fail(err)
 	}
-	if err := v.files.setSum(ino, f, block, sum); err != nil {
-		return err
+	if sums[0] != sum {
+		if err := v.files.setSum(ino, f, block, sum); err != nil {
+			return err
+		}
 	}
 	v.files.removeDamage(f, block)
 	return nil

@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"log/slog"
 	"os"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -238,5 +240,28 @@ func TestRepairsGoOnWhileOthersAnswer(t *testing.T) {
 	defer y.Close()
 	if err := readBlock(y, ino, last); err != nil {
 		t.Error(err)
+	}
+}
+
+// A lost data file is repaired without a line in the log for each block, and without the advice to give up its checksums.
+func TestLogOfALostDataFile(t *testing.T) {
+	dir, data := t.TempDir(), bytes.Repeat([]byte("x"), 4*maxDamageLines*sumBlock)
+	v := open(t, dir, Options{})
+	ino := create(t, v, "f")
+	put(t, v, ino, 0, data)
+	other := copyOf(t, v)
+	defer other.Close()
+	if err := errors.Join(v.Close(), os.Remove(v.files.path(ino))); err != nil {
+		t.Fatal(err)
+	}
+	var log strings.Builder
+	now := time.Now()
+	v = open(t, dir, Options{Others: blocksOf(other), Log: slog.New(slog.NewTextHandler(&log, nil)), Now: func() time.Time { return now }})
+	defer v.Close()
+	if err := v.Scrub(t.Context(), 0); err != nil || !bytes.Equal(content(t, v, ino), data) {
+		t.Fatal("it is not repaired", err)
+	}
+	if got := log.String(); strings.Count(got, "\n") != maxDamageLines || strings.Contains(got, v.files.sumPath(ino)) {
+		t.Errorf("the log:\n%s", got)
 	}
 }

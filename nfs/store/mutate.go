@@ -175,7 +175,7 @@ func (v *Volume) handleError(f *file, err error) error {
 	case !errors.As(err, &damaged):
 		return v.stopAfter(err)
 	case v.files.addDamage(f, damaged.block):
-		v.o.Log.Error("volume: "+damaged.Error(), "dir", v.dir)
+		v.logDamage("volume: a block is damaged; if no other copy has it, appliance doctor says what to do", "file", damaged.File, "block", damaged.block)
 	}
 	return err
 }

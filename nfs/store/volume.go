@@ -67,8 +67,9 @@ type Volume struct {
 	old   oldLog
 	began Position // of the present epoch
 
-	lostAt atomic.Uint64 // no block with sumLost has changed after this LSN
-	scrub  scrubState
+	lostAt      atomic.Uint64 // no block with sumLost has changed after this LSN
+	scrub       scrubState
+	damageLines damageLines
 
 	adopting sync.RWMutex  // read-locked while the log has records that are not in the table, see Receive
 	received atomic.Uint64 // bytes of disk space that these may need, in the log and in data files
