@@ -192,8 +192,10 @@ func freeze(group string, on bool) error {
 }
 
 // waitWrite writes value until the file shows it: freezing a busy group is
-// FREEZING for a while.
+// FREEZING for a while. It stays so if a process waits in the kernel, as for FUSE.
+// That is no error: the process is frozen before it runs again.
 func waitWrite(file, value string) error {
+	var state string
 	for range 500 {
 		if err := os.WriteFile(file, []byte(value), 0); err != nil {
 			return err
@@ -202,10 +204,13 @@ func waitWrite(file, value string) error {
 		if err != nil {
 			return err
 		}
-		if strings.TrimSpace(string(got)) == value {
+		if state = strings.TrimSpace(string(got)); state == value {
 			return nil
 		}
 		time.Sleep(2 * time.Millisecond)
+	}
+	if value == "FROZEN" && state == "FREEZING" {
+		return nil
 	}
 	return fmt.Errorf("%s does not become %s", file, value)
 }
