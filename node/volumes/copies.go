@@ -394,7 +394,7 @@ func (v *Service) watchDisk(ctx context.Context) error {
 		v.faulty.Store(&faults)
 		for _, id := range v.server.Serving() {
 			vol, err := identified(snap, id), v.server.Err(id)
-			if vol == nil || err == nil || len(vol.InSync) < 2 || v.wasReplaced(vol) {
+			if vol == nil || vol.Primary != v.Node.ID || err == nil || len(vol.InSync) < 2 || v.wasReplaced(vol) {
 				continue
 			}
 			if err = v.replace(ctx, vol, fmt.Sprintf("%s cannot serve it: %v", v.Node.Name, err)); err != nil {

@@ -2,12 +2,15 @@ package volumes
 
 import (
 	"errors"
+	"io"
 	"io/fs"
+	"log/slog"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -28,7 +31,8 @@ import (
 // master is one of several in a process.
 type master struct {
 	*Service
-	dir string // of its volumes
+	dir  string      // of its volumes
+	busy *sync.Mutex // while it is held, the master gives up no volume
 }
 
 // masters returns connected masters that serve volumes.
@@ -42,6 +46,14 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		v.Node = config.Config{ID: "id-" + name, Name: name, Role: model.RoleMaster, Data: t.TempDir(), Run: t.TempDir()}
 		v.Dialer, v.Alive = wire.NewDialer(keys), func(string) bool { return true }
 		v.Lost = func(string) bool { return false }
+		busy := new(sync.Mutex)
+		v.Log = slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+			if a.Key == slog.MessageKey && a.Value.String() == "another master serves a volume now" {
+				busy.Lock()
+				defer busy.Unlock()
+			}
+			return a
+		}}))
 		rpc := http.NewServeMux()
 		rpc.HandleFunc("POST "+PathPosition, v.ServePosition)
 		rpc.HandleFunc("GET "+PathStatus, v.ServeStatus)
@@ -51,7 +63,7 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		server.Handle(wire.NFS, v.Serve)
 		server.HandleHTTP(rpc)
 		c.Must(&command.RegisterNode{Node: model.Node{ID: v.Node.ID, Name: name, Role: model.RoleMaster, Apps: true, Status: model.NodeReady, Level: command.Speaks, Addr: wiretest.Serve(t, server)}})
-		out[name] = master{v, dir}
+		out[name] = master{v, dir, busy}
 	}
 	for _, v := range out {
 		var all errgroup.Group
@@ -137,7 +149,7 @@ func TestOnlyCopyContinuesWhenThereIsSpaceAgain(t *testing.T) {
 	c, dir := commandtest.New(), t.TempDir()
 	vol := model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1"}}
 	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}}, &command.PutVolume{Volume: vol})
-	m := master{storage(t, c, "id-mm1", dir), dir}
+	m := master{Service: storage(t, c, "id-mm1", dir), dir: dir}
 	if !m.adopt(t.Context(), c.Store.Snapshot()) || m.write(t, &vol, "before", []byte("kept")) != nil {
 		t.Fatal("it is not served")
 	}
@@ -198,6 +210,27 @@ func TestMasterWithABadDiskHandsItsVolumesOver(t *testing.T) {
 				t.Error("the master with the bad disk has acknowledged a write")
 			}
 		})
+	}
+}
+
+// A master may need minutes to close its volumes. Meanwhile it must leave alone those that others serve.
+func TestPreviousPrimaryMovesNoVolume(t *testing.T) {
+	c := commandtest.New()
+	old, members := masters(t, c, "mm1", "mm2", "mm3")["mm1"], []string{"id-mm1", "id-mm2", "id-mm3"}
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: members[:1], Members: members}})
+	volume := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "data") }
+	eventually(t, "three complete copies", func() bool { return len(volume().InSync) == 3 })
+	old.busy.Lock()
+	defer old.busy.Unlock()
+	defer breakDisk(t, old, false)()
+	lost := make(chan error, 1)
+	go func() { lost <- old.write(t, volume(), "f", []byte("x")) }()
+	t.Cleanup(func() { <-lost })
+	eventually(t, "the others have it", func() bool { vol := volume(); return vol.Primary != "id-mm1" && len(vol.InSync) >= 2 })
+	term := volume().Term
+	time.Sleep(3 * watchEvery)
+	if now := volume().Term; now != term {
+		t.Errorf("it has moved again: term %d after %d", now, term)
 	}
 }
 
