@@ -57,7 +57,7 @@ func (l *holds) end() {
 	clear(l.all)
 }
 
-// Release lets checkpoints delete the log. It may be called again.
+// Release lets the volume delete the log, also before its next checkpoint. It may be called again.
 func (h *Hold) Release() {
 	h.in.mu.Lock()
 	defer h.in.mu.Unlock()
@@ -95,7 +95,7 @@ func (l *oldLog) endAt(last uint64) {
 	l.last = last
 }
 
-// dropOldLog deletes as much of it as nobody needs any more.
+// dropOldLog deletes as much of the old log as nobody needs any more.
 func (v *Volume) dropOldLog() error {
 	v.old.mu.Lock()
 	defer v.old.mu.Unlock()
