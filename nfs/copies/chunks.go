@@ -223,7 +223,7 @@ func (a *assembly) put(c chunk, data []byte, there bool) (err error) {
 	return a.file.Put(data, there)
 }
 
-// finish makes the last file durable.
+// finish ends the last file.
 func (a *assembly) finish() error {
 	if a.file == nil {
 		return nil

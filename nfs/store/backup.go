@@ -326,9 +326,15 @@ func (d *NewData) Put(p []byte, there bool) error {
 	return err
 }
 
-// Close ends the file here and makes it durable.
+// Close ends the file here. It is durable after FinishCopy, which syncs many at once; a large one is at once, so that the
+// disk does not get all data at the end.
 func (d *NewData) Close() error {
-	return errors.Join(d.data.Truncate(d.size), d.data.Sync(), d.sums.Sync(), d.data.Close(), d.sums.Close())
+	const large = 1 << 20 // bytes
+	err := d.data.Truncate(d.size)
+	if err == nil && d.size >= large {
+		err = d.data.Sync()
+	}
+	return errors.Join(err, d.data.Close(), d.sums.Close())
 }
 
 // OpenData opens the data file of an inode in the volume in dir, to compare it. The volume may be open if nobody
@@ -342,9 +348,12 @@ func DataOf(part string) (Ino, bool) {
 	return Ino(ino), ok && err == nil
 }
 
-// FinishCopy must follow the last part of a copy that Receive shall continue.
+// FinishCopy must follow the last part of a copy that Receive shall continue. It makes all parts durable.
 func FinishCopy(dir string) error {
 	table, err := readSnapshot(dir)
+	if err == nil {
+		err = syncTree(dir)
+	}
 	if err != nil {
 		return err
 	}

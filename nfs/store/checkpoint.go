@@ -2,6 +2,7 @@ package store
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -16,11 +17,17 @@ import (
 const (
 	snapshotName  = "snapshot"
 	snapshotMagic = "appliance volume snapshot\n"
+	leastFrame    = 64 // about the bytes of a record without data
 )
 
 // Checkpoint syncs the data files, saves the table, and deletes the log segments that are no longer
 // needed.
-func (v *Volume) Checkpoint() error {
+func (v *Volume) Checkpoint() error { return v.checkpoint(context.Background()) }
+
+// checkpoint is Checkpoint, which gives up between two files when ctx has ended, with its error.
+func (v *Volume) checkpoint(ctx context.Context) error {
+	v.checkpointing.Lock()
+	defer v.checkpointing.Unlock()
 	v.adopting.Lock()
 	v.mu.Lock()
 	last, err := v.wal.rotate()
@@ -29,6 +36,7 @@ func (v *Volume) Checkpoint() error {
 	if err == nil {
 		table = v.t.Encode()
 		dirty = v.files.takeDirty()
+		v.replayed.Store(0)
 	}
 	v.mu.Unlock()
 	v.adopting.Unlock()
@@ -38,7 +46,7 @@ func (v *Volume) Checkpoint() error {
 	if !v.hasRoomFor(v.wal.limit) {
 		v.trimSegments()
 	}
-	if err := v.files.sync(dirty); err != nil {
+	if err := v.files.sync(ctx, dirty); err != nil {
 		return err
 	}
 	if err := v.Err(); err != nil { // a write that is in the table may not have reached its file
@@ -114,7 +122,10 @@ func (v *Volume) load() error {
 	if err := os.Remove(filepath.Join(v.dir, spareName)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	_, err = replay(v.dir, t.lsn, func(r *Record) error { return v.redo(r, false) })
+	_, err = replay(v.dir, t.lsn, func(r *Record) error {
+		v.replayed.Add(leastFrame + int64(len(r.Data)))
+		return v.redo(r, false)
+	})
 	v.lostAt.Store(t.lsn)
 	v.recallScrub()
 	return err

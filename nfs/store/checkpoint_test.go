@@ -149,3 +149,21 @@ func TestSegmentsShrinkOnAFullDisk(t *testing.T) {
 		t.Error("the segment has not shrunk", err)
 	}
 }
+
+// Those who watch a volume get an answer while the disk hangs at the beginning of a checkpoint.
+func TestNextSegmentHangs(t *testing.T) {
+	v := open(t, t.TempDir(), Options{})
+	defer crash(v)
+	create(t, v, "f")
+	disk, done := make(chan bool), make(chan error)
+	v.wal.open = func(path string) (syncFile, error) { <-disk; <-disk; return openSegment(path) }
+	go func() { done <- v.Checkpoint() }()
+	disk <- true
+	if v.Hangs() == 0 || v.Err() != nil {
+		t.Error("it is not noticed")
+	}
+	close(disk)
+	if err := <-done; err != nil || v.Hangs() != 0 {
+		t.Error(err, v.Hangs())
+	}
+}

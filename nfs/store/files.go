@@ -1,7 +1,7 @@
 package store
 
 import (
-	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -27,14 +27,16 @@ type files struct {
 	sumDir string
 	mu     sync.Mutex
 	byNo   map[Ino]*file
-	open   int           // descriptors of data files and checksum files
-	later  int           // bytes that are written later
-	behind map[Ino]*file // those with such data
-	due    map[Ino]*file // those of them that get it after the next reply
-	log    *wal          // nil until it has been replayed
-	closed atomic.Bool   // no file is opened any more
+	open   int            // descriptors of data files and checksum files
+	isOpen map[*file]bool // those that have any
+	later  int            // bytes that are written later
+	behind map[Ino]*file  // those with such data
+	due    map[Ino]*file  // those of them that get it after the next reply
+	log    *wal           // nil until it has been replayed
+	closed atomic.Bool    // no file is opened any more
 
-	syncDir func(string) error // tests count its calls
+	unsynced map[string]bool    // directories with files that were synced; used only by sync
+	syncDir  func(string) error // tests count its calls
 }
 
 // file is the data of one inode. mu keeps writes and truncations in the order of the log: it is
@@ -52,6 +54,7 @@ type file struct {
 	users     int
 	freed     Ino // not 0: deleted, and forgotten when its last user ends
 	dirty     bool
+	taken     bool     // the running checkpoint has not synced it yet
 	oldest    uint64   // LSN of the first in later that is lent; 0: none
 	laterSize int      // bytes of later
 	doomed    uint64   // LSN of the record that frees the file, if it had postponed data then
@@ -63,7 +66,7 @@ type file struct {
 // newFiles returns the files of the volume in dir.
 func newFiles(dir string) *files {
 	return &files{dir: filepath.Join(dir, "data"), sumDir: filepath.Join(dir, sumsDir), byNo: map[Ino]*file{}, behind: map[Ino]*file{}, due: map[Ino]*file{},
-		syncDir: durable.SyncDir}
+		isOpen: map[*file]bool{}, unsynced: map[string]bool{}, syncDir: durable.SyncDir}
 }
 
 func (fs *files) path(ino Ino) string {
@@ -96,11 +99,11 @@ func (fs *files) release(f *file) {
 }
 
 // forget drops what is known about a file if nothing depends on it. Otherwise to read all files would make the table
-// large, and closeIdle and checkpoints slow.
+// large, and checkpoints slow.
 func (fs *files) forget(ino Ino) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	if f := fs.byNo[ino]; f != nil && f.users == 0 && !f.dirty && f.stale.empty() && len(f.damaged) == 0 && fs.behind[ino] == nil {
+	if f := fs.byNo[ino]; f != nil && f.users == 0 && !f.dirty && !f.taken && f.stale.empty() && len(f.damaged) == 0 && fs.behind[ino] == nil {
 		fs.closeFile(f)
 		delete(fs.byNo, ino)
 	}
@@ -108,7 +111,7 @@ func (fs *files) forget(ino Ino) {
 
 // closeIdle closes idle files until at most half the limit is open. Called with mu held.
 func (fs *files) closeIdle() {
-	for _, f := range fs.byNo {
+	for f := range fs.isOpen {
 		if fs.open <= maxOpenFiles/2 {
 			return
 		}
@@ -120,6 +123,7 @@ func (fs *files) closeIdle() {
 
 // closeFile closes the descriptors of an idle file. Called with mu held.
 func (fs *files) closeFile(f *file) {
+	delete(fs.isOpen, f)
 	if f.f != nil {
 		f.f.Close()
 		f.f = nil
@@ -132,8 +136,9 @@ func (fs *files) closeFile(f *file) {
 	}
 }
 
-func (fs *files) opened() {
+func (fs *files) opened(f *file) {
 	fs.mu.Lock()
+	fs.isOpen[f] = true
 	fs.open++
 	fs.mu.Unlock()
 }
@@ -142,24 +147,6 @@ func (fs *files) markDirty(f *file) {
 	fs.mu.Lock()
 	f.dirty = true
 	fs.mu.Unlock()
-}
-
-// takeDirty returns and clears the set of files written since the last call, each acquired. The
-// caller must call sync exactly once.
-func (fs *files) takeDirty() map[Ino]*file {
-	fs.mu.Lock()
-	defer fs.mu.Unlock()
-	out := map[Ino]*file{}
-	for ino, f := range fs.byNo {
-		if f.dirty {
-			f.dirty = false
-			f.closing.merge(f.stale)
-			f.stale = noBlocks()
-			f.users++
-			out[ino] = f
-		}
-	}
-	return out
 }
 
 // handle opens the data file. size is the inode's size: data after it comes from writes whose log
@@ -199,7 +186,7 @@ func (fs *files) handle(ino Ino, f *file, size uint64, create bool) (*os.File, e
 		f.fresh = true
 	}
 	f.f = h
-	fs.opened()
+	fs.opened(f)
 	return h, nil
 }
 
@@ -302,69 +289,9 @@ func (fs *files) remove(ino Ino) error {
 	return nil
 }
 
-// sync syncs dirty files, then their checksum files, and at last the directories of both, each
-// once. If there is no space for checksums it does everything else, and the next call writes them.
-func (fs *files) sync(dirty map[Ino]*file) error {
-	dirs := map[string]bool{fs.dir: true, fs.sumDir: true}
-	var errs []error
-	var full error
-	for ino, f := range dirty {
-		err := fs.syncFile(ino, f)
-		fs.mu.Lock()
-		if errors.Is(err, syscall.ENOSPC) {
-			f.stale.merge(f.closing)
-			f.dirty = true
-			full, err = err, nil
-		}
-		f.closing = noBlocks()
-		fs.mu.Unlock()
-		fs.release(f)
-		errs = append(errs, err)
-		dirs[filepath.Dir(fs.path(ino))] = true
-		dirs[filepath.Dir(fs.sumPath(ino))] = true
-	}
-	return cmp.Or(errors.Join(append(errs, fs.syncDirs(dirs))...), full) // ENOSPC must not hide errors that stop the volume
-}
-
-// syncDirs returns errors that stop the volume, even if the cause is a full disk: the next
-// checkpoint would not sync these directories again.
-func (fs *files) syncDirs(dirs map[string]bool) error {
-	for d := range dirs {
-		if err := fs.syncDir(d); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return fmt.Errorf("sync a directory: %v", err)
-		}
-	}
-	return nil
-}
-
-func (fs *files) syncFile(ino Ino, f *file) error {
-	f.mu.Lock() // waits for writes that were logged before the checkpoint to reach the file
-	err := fs.settle(ino, f, false)
-	f.mu.Unlock()
-	if err != nil {
-		return err
-	}
-	f.once.Lock()
-	h := f.f
-	f.once.Unlock()
-	if h == nil { // closed or freed meanwhile
-		h, err = os.OpenFile(fs.path(ino), os.O_RDWR, 0)
-		if errors.Is(err, os.ErrNotExist) {
-			return fs.updateSums(ino, f, nil)
-		}
-		if err != nil {
-			return err
-		}
-		defer h.Close()
-	}
-	if err := h.Sync(); err != nil {
-		return fmt.Errorf("sync a data file: %w", fatal{err}) // a later fsync may not write this data
-	}
-	return fs.updateSums(ino, f, h)
-}
-
-// sweep deletes data and checksum files without an inode: those were freed shortly before a crash.
-func (fs *files) sweep(owned func(Ino) bool) error {
+// sweep deletes data and checksum files without an inode: those were freed shortly before a crash. It leaves the
+// rest when ctx ends.
+func (fs *files) sweep(ctx context.Context, owned func(Ino) bool) error {
 	for _, top := range []string{fs.dir, fs.sumDir} {
 		dirs, err := os.ReadDir(top)
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -376,6 +303,9 @@ func (fs *files) sweep(owned func(Ino) bool) error {
 				return err
 			}
 			for _, n := range names {
+				if ctx.Err() != nil {
+					return nil
+				}
 				ino, err := strconv.ParseUint(n.Name(), 10, 64)
 				if err == nil && !owned(Ino(ino)) {
 					fs.remove(Ino(ino))

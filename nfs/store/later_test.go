@@ -137,7 +137,7 @@ func TestRemovedFileHasNoPostponedData(t *testing.T) {
 	if err := v.Sync(); err != nil {
 		t.Fatal(err)
 	}
-	v.emptyTrash()
+	v.emptyTrash(t.Context())
 	if err := v.files.settleEach(v.files.behind, true); err != nil || v.files.later != 0 {
 		t.Errorf("%d bytes are left, %v", v.files.later, err)
 	}
@@ -198,7 +198,7 @@ func TestShortLivedFileIsOnlyInTheLog(t *testing.T) {
 	delegate(t, v)
 	ino := journal(t, v)
 	wait(t, v, removeJournal(t, v, ino))
-	v.emptyTrash()
+	v.emptyTrash(t.Context())
 	if err := ship(v, copied); err != nil {
 		t.Fatal(err)
 	}

@@ -302,14 +302,24 @@ func (w *wal) rotate() (last uint64, err error) {
 	if w.err != nil {
 		return 0, w.err
 	}
-	f, err := w.startSegment(w.next)
+	w.busy = true // instead of mu, which those need who ask whether the disk hangs
+	next, now := w.next, time.Now()
+	w.mu.Unlock()
+	w.writing.Store(&now)
+	f, err := w.startSegment(next)
+	if err == nil {
+		w.f.Close()
+	}
+	w.writing.Store(nil)
+	w.mu.Lock()
+	w.busy = false
+	w.done.Broadcast()
 	if err != nil {
 		return 0, err
 	}
-	w.f.Close()
 	w.older[w.first] = w.segLen
-	w.f, w.first, w.segLen = f, w.next, 0
-	return w.next - 1, nil
+	w.f, w.first, w.segLen = f, next, 0
+	return next - 1, nil
 }
 
 // length returns the bytes of the records in a segment, whose file may be longer. It knows none from before the start.

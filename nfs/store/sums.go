@@ -119,7 +119,7 @@ func (fs *files) sumFile(ino Ino, f *file) (*os.File, error) {
 		return nil, err
 	}
 	f.sums = s
-	fs.opened()
+	fs.opened(f)
 	return s, nil
 }
 

@@ -287,7 +287,7 @@ func TestWriteDuringACheckpointIsLoggedFirst(t *testing.T) {
 			t.Error("the checksum could be that of data that is lost", err)
 		}
 	}
-	if err := v.files.sync(dirty); err != nil {
+	if err := v.files.sync(t.Context(), dirty); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -395,7 +395,7 @@ func TestChecksumsWithoutSpaceAreWrittenLater(t *testing.T) {
 	}
 	f.sums = full
 	f.once.Unlock()
-	if err := v.files.sync(dirty); !errors.Is(err, syscall.ENOSPC) {
+	if err := v.files.sync(t.Context(), dirty); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatal(err)
 	}
 	full.Close()

@@ -67,6 +67,9 @@ type Volume struct {
 	old   oldLog
 	began Position // of the present epoch
 
+	checkpointing sync.Mutex   // held during one; locked before all others
+	replayed      atomic.Int64 // about the bytes of log from before Open, until the first checkpoint
+
 	lostAt      atomic.Uint64 // no block with sumLost has changed after this LSN
 	scrub       scrubState
 	damageLines damageLines
@@ -177,12 +180,24 @@ func (v *Volume) FlushEarly() {
 
 // Close makes a checkpoint and closes the volume; the next Open has nothing to replay. When it returns, no call
 // uses the data files any more, and later ones return ErrFailed.
-func (v *Volume) Close() error {
+func (v *Volume) Close() error { return v.close(context.Background()) }
+
+// CloseWithin is Close for those who cannot wait: a checkpoint of many files takes minutes on a slow disk. It gives that up
+// after a time, which may be 0. All changes are durable nevertheless; the next Open replays them.
+func (v *Volume) CloseWithin(d time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), d)
+	defer cancel()
+	return v.close(ctx)
+}
+
+func (v *Volume) close(ctx context.Context) error {
 	v.end()
 	<-v.stopped
-	err := v.wal.failure()
-	if err == nil {
-		err = v.Checkpoint()
+	var err error
+	if v.Err() == nil && ctx.Err() == nil {
+		if err = v.checkpoint(ctx); errors.Is(err, context.DeadlineExceeded) {
+			err = nil
+		}
 	}
 	err = errors.Join(err, v.wal.close())
 	v.files.close()
@@ -211,7 +226,7 @@ func unlockDir(d *os.File) {
 // background makes checkpoints and deletes the data of freed inodes and the old log until the volume is closed.
 func (v *Volume) background(ctx context.Context) {
 	defer close(v.stopped)
-	if err := v.files.sweep(v.has); err != nil {
+	if err := v.files.sweep(ctx, v.has); err != nil {
 		v.o.Log.Warn("volume: cannot delete unused data files", "dir", v.dir, "err", err)
 	}
 	tick := time.NewTicker(checkpointPoll)
@@ -224,17 +239,17 @@ func (v *Volume) background(ctx context.Context) {
 		case <-tick.C:
 		case <-v.wal.long:
 		}
-		v.emptyTrash()
+		v.emptyTrash(ctx)
 		v.catchUp(v.files.behind)
 		if err := v.dropOldLog(); err != nil {
 			v.o.Log.Warn("volume: cannot delete log segments", "dir", v.dir, "err", err)
 		}
 		if v.checkpointDue(time.Since(last)) && v.wal.failure() == nil {
 			last = time.Now()
-			err := v.Checkpoint()
+			err := v.checkpoint(ctx)
 			if errors.Is(err, syscall.ENOSPC) { // the log is complete; the next checkpoint may succeed
 				v.o.Log.Warn("volume: no space for a checkpoint", "dir", v.dir)
-			} else if err != nil {
+			} else if err != nil && !errors.Is(err, context.Canceled) {
 				v.fail(fmt.Errorf("checkpoint: %w", err))
 			}
 		}
@@ -243,7 +258,7 @@ func (v *Volume) background(ctx context.Context) {
 
 // checkpointDue gets the time since the last one began.
 func (v *Volume) checkpointDue(since time.Duration) bool {
-	size := v.wal.size()
+	size := v.wal.size() + v.replayed.Load()
 	if size <= v.o.Checkpoint {
 		return size > 0 && since > checkpointEvery
 	}
@@ -265,13 +280,13 @@ func (v *Volume) discard(f freed) {
 	v.trash = append(v.trash, f)
 }
 
-func (v *Volume) emptyTrash() {
+func (v *Volume) emptyTrash(ctx context.Context) {
 	v.mu.Lock()
 	trash := v.trash
 	v.trash = nil
 	v.mu.Unlock()
 	for _, f := range trash {
-		if v.Wait(f.lsn) != nil || v.stopAfter(v.files.settleFile(f.ino, true)) != nil {
+		if ctx.Err() != nil || v.Wait(f.lsn) != nil || v.stopAfter(v.files.settleFile(f.ino, true)) != nil {
 			return // the next start deletes the others
 		}
 		if err := v.files.remove(f.ino); err != nil {

@@ -400,7 +400,7 @@ func TestUnlinkedStaysWhilePinned(t *testing.T) {
 	if _, err := v.Attr(ino); !errors.Is(err, syscall.ESTALE) {
 		t.Fatalf("got %v", err)
 	}
-	v.emptyTrash()
+	v.emptyTrash(t.Context())
 	if _, err := os.Stat(v.files.path(ino)); !errors.Is(err, os.ErrNotExist) {
 		t.Fatalf("data file: %v", err)
 	}
@@ -450,7 +450,7 @@ func TestFullDiskChangesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	wait(t, v, lsn)
-	v.emptyTrash()
+	v.emptyTrash(t.Context())
 	if err := v.Checkpoint(); err != nil {
 		t.Fatal(err)
 	}
