@@ -37,6 +37,7 @@ func (v *Volume) checkpoint(ctx context.Context) error {
 		table = v.t.Encode()
 		dirty = v.files.takeDirty()
 		v.replayed.Store(0)
+		v.summedAt.Store(last)
 	}
 	v.mu.Unlock()
 	v.adopting.Unlock()
@@ -127,6 +128,7 @@ func (v *Volume) load() error {
 		return v.redo(r, false)
 	})
 	v.lostAt.Store(t.lsn)
+	v.summedAt.Store(t.lsn)
 	v.recallScrub()
 	return err
 }

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -209,8 +210,26 @@ func (v *Volume) mend(ino Ino, block uint64) error {
 	return err
 }
 
-// replaceBlock uses the block of another copy if it has the checksum of the damaged one. If that is not known, the
-// other copy must be at a position of this log since which the block has not changed.
+// fits reports whether the block of another copy is what a damaged one with a checksum should be. If its checksum is another,
+// that copy must be at a position of this log since which the block has not changed. Called with the file's mu held.
+func (v *Volume) fits(a Attr, f *file, block uint64, sum uint32, other Block) bool {
+	now := v.Position()
+	since := func(lsn uint64) bool {
+		return other.At.Epoch == now.Epoch && other.At.LSN <= now.LSN && other.At.LSN >= max(1, lsn)
+	}
+	switch {
+	case len(other.Data) != sumBlock || block*sumBlock >= a.Size || sum == 0:
+		return false
+	case sum == sumOf(other.Data):
+		return true
+	case sum == sumLost:
+		return since(v.lostAt.Load())
+	}
+	own := make([]byte, sumBlock) // if both have the same, it is the checksum that is damaged
+	return since(v.summedAt.Load()) && v.files.fill(a.Ino, f, a.Size, block*sumBlock, own) == nil && bytes.Equal(own, other.Data)
+}
+
+// replaceBlock uses the block of another copy if it fits.
 func (v *Volume) replaceBlock(ino Ino, block uint64, other Block) error {
 	f := v.files.acquire(ino)
 	defer v.files.release(f)
@@ -224,9 +243,8 @@ func (v *Volume) replaceBlock(ino Ino, block uint64, other Block) error {
 	if err != nil {
 		return err
 	}
-	at, sum, now := block*sumBlock, sumOf(other.Data), v.Position()
-	current := other.At.Epoch == now.Epoch && other.At.LSN <= now.LSN && other.At.LSN >= max(1, v.lostAt.Load())
-	if len(other.Data) != sumBlock || at >= a.Size || sums[0] != sum && (sums[0] != sumLost || !current) {
+	at, sum := block*sumBlock, sumOf(other.Data)
+	if !v.fits(a, f, block, sums[0], other) {
 		return errOtherData
 	}
 	h, err := v.files.handle(ino, f, a.Size, true)

@@ -92,6 +92,31 @@ func TestChangeOnACopyHidesNoDamage(t *testing.T) {
 	}
 }
 
+func TestDamagedChecksumIsMended(t *testing.T) {
+	v, ino, data := filled(t, t.TempDir())
+	defer v.Close()
+	y, behind := copyOf(t, v), copyOf(t, v)
+	defer y.Close()
+	defer behind.Close()
+	v.o.Others, y.o.Others = blocksOf(y), blocksOf(v)
+	for _, damaged := range []*Volume{v, y} {
+		flip(t, damaged.files.sumPath(ino), sumLen+1)
+		flip(t, damaged.files.sumPath(ino), 3*sumLen)
+		if err := damaged.Scrub(t.Context(), 0); err != nil || len(damaged.Damaged()) > 0 || !bytes.Equal(content(t, damaged, ino), data) {
+			t.Fatal("not repaired:", err, damaged.Damaged())
+		}
+	}
+	// A write that the disk has lost looks the same beside a copy which lacks it.
+	put(t, v, ino, 0, []byte("changed"))
+	if err := errors.Join(v.Checkpoint(), os.WriteFile(v.files.path(ino), data, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	v.o.Others = blocksOf(behind)
+	if !isDamage(readBlock(v, ino, 0)) || v.Mend(ino) {
+		t.Error("old data has got a valid checksum")
+	}
+}
+
 func TestDamageDoesNotEndABackup(t *testing.T) {
 	v, ino, data := filled(t, t.TempDir())
 	defer v.Close()

@@ -71,6 +71,7 @@ type Volume struct {
 	replayed      atomic.Int64 // about the bytes of log from before Open, until the first checkpoint
 
 	lostAt      atomic.Uint64 // no block with sumLost has changed after this LSN
+	summedAt    atomic.Uint64 // nor one with another checksum after this
 	scrub       scrubState
 	damageLines damageLines
 
