@@ -167,15 +167,18 @@ func (y *Copy) Take() (*store.Volume, []byte, error) {
 	return v, y.file, nil
 }
 
-// Close closes the volume. The copy may be used again.
-func (y *Copy) Close() error {
+// Close closes the volume without a checkpoint. The copy may be used again.
+func (y *Copy) Close() error { return y.CloseWithin(0) }
+
+// CloseWithin is Close with some time for a checkpoint, see store.Volume.CloseWithin.
+func (y *Copy) CloseWithin(d time.Duration) error {
 	if y.v == nil {
 		return nil
 	}
 	v := y.v
 	y.v = nil
 	y.live.Store(nil)
-	return v.Close()
+	return v.CloseWithin(d)
 }
 
 // Receive keeps the copy up to date until the connection of the primary ends. If there is none, or one

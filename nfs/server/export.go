@@ -199,8 +199,9 @@ func (x *export) stats() Stats {
 // copyTime is how long the copies of a volume may take to get the rest when it is closed.
 const copyTime = 3 * time.Second
 
-// close ends all connections. The copies get the rest, unless moved is true: another node has the volume.
-func (x *export) close(moved bool) error {
+// close ends all connections. The copies get the rest, unless moved is true: another node has the volume. A
+// checkpoint may take the given time.
+func (x *export) close(moved bool, checkpoint time.Duration) error {
 	if x.primary != nil {
 		defer x.primary.Close()
 		defer time.AfterFunc(copyTime, x.primary.Close).Stop()
@@ -216,5 +217,5 @@ func (x *export) close(moved bool) error {
 	x.mu.Unlock()
 	x.stop()
 	x.wg.Wait()
-	return x.vol.Close()
+	return x.vol.CloseWithin(checkpoint)
 }

@@ -25,6 +25,7 @@ type place struct {
 	conn    net.Conn  // of the primary whose records come, or wait for use
 	peer    string    // that primary, or the last one
 	serving bool      // from the beginning of Lead to the end of Yield
+	closed  bool      // by Server.Close
 	frozen  time.Time // until then that primary is not heard
 }
 
@@ -119,7 +120,7 @@ func (s *Server) open(name string, p *place, t Term) (*export, error) {
 		err = s.settle(name, p, true)
 	}
 	if err != nil {
-		return nil, errors.Join(err, v.Close())
+		return nil, errors.Join(err, v.CloseWithin(0))
 	}
 	if s.o.Copies == nil {
 		return newExport(name, v, f, s.o, nil), nil
@@ -131,7 +132,7 @@ func (s *Server) open(name string, p *place, t Term) (*export, error) {
 	}
 	primary, err := copies.Lead(s.o.Copies(name), v, raw, t.Epoch*restarts, t.InSync, after)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("volume %s: %w", name, err), v.Close())
+		return nil, errors.Join(fmt.Errorf("volume %s: %w", name, err), v.CloseWithin(0))
 	}
 	primary.Want(t.Wanted)
 	v.SetMaxBytes(t.MaxBytes)
@@ -139,18 +140,18 @@ func (s *Server) open(name string, p *place, t Term) (*export, error) {
 }
 
 // Yield stops serving a volume. Before that, its copies get everything that was written, unless another
-// node serves it already (moved).
+// node serves it already (moved). It waits for no checkpoint, because apps wait for the next primary meanwhile.
 func (s *Server) Yield(name string, moved bool) error {
 	s.mu.Lock()
 	p := s.place(name)
 	s.mu.Unlock()
 	p.use.Lock()
 	defer p.use.Unlock()
-	return s.yield(name, p, moved)
+	return s.yield(name, p, moved, 0)
 }
 
 // yield is called with the place's use held.
-func (s *Server) yield(name string, p *place, moved bool) error {
+func (s *Server) yield(name string, p *place, moved bool, checkpoint time.Duration) error {
 	s.mu.Lock()
 	x := s.ex[name]
 	delete(s.ex, name)
@@ -158,7 +159,7 @@ func (s *Server) yield(name string, p *place, moved bool) error {
 	if x == nil {
 		return nil
 	}
-	err := x.close(moved)
+	err := x.close(moved, checkpoint)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p.serving = false
@@ -171,7 +172,7 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 	defer c.Close()
 	s.mu.Lock()
 	p := s.place(name)
-	if p.serving || time.Now().Before(p.frozen) && (p.peer == peer || p.peer == "") {
+	if p.serving || p.closed || time.Now().Before(p.frozen) && (p.peer == peer || p.peer == "") {
 		s.mu.Unlock()
 		return errBusy
 	}
@@ -199,11 +200,24 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 	return p.copy.Receive(c)
 }
 
-// Position returns the end of the log of this node's copy. For a short time after that the copy does not change.
-func (s *Server) Position(name string) (store.Position, error) {
+// Position returns the end of the log of this node's copy. For a short time after that the copy does not change. It fails
+// if the disk hangs, or has not answered when ctx ends; one goroutine for each volume goes on waiting then.
+func (s *Server) Position(ctx context.Context, name string) (store.Position, error) {
 	if !volumeName.MatchString(name) {
 		return store.Position{}, badName(name)
 	}
+	if err := hung(s.probeTakes()); err != nil {
+		return store.Position{}, err
+	}
+	select {
+	case r := <-s.positions.DoChan(name, func() (any, error) { return s.position(name) }):
+		return r.Val.(store.Position), r.Err
+	case <-ctx.Done():
+		return store.Position{}, ctx.Err()
+	}
+}
+
+func (s *Server) position(name string) (store.Position, error) {
 	p := s.silence(name, func(p *place) { p.frozen = time.Now().Add(freezeTime) })
 	p.use.Lock()
 	defer p.use.Unlock()

@@ -29,7 +29,7 @@ func TestOneUserOfADirectory(t *testing.T) {
 	for range 2 {
 		others.Go(func() {
 			for time.Now().Before(end) {
-				if _, err := s.Position("v"); err != nil && !errors.Is(err, errBusy) {
+				if _, err := s.Position(t.Context(), "v"); err != nil && !errors.Is(err, errBusy) {
 					t.Error(err)
 				}
 			}
@@ -46,7 +46,7 @@ func TestOneUserOfADirectory(t *testing.T) {
 		if err := s.Lead("v", Term{Epoch: term, Handed: true}); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.Position("v"); !errors.Is(err, errBusy) {
+		if _, err := s.Position(t.Context(), "v"); !errors.Is(err, errBusy) {
 			t.Errorf("the position of a volume that is served: %v", err)
 		}
 		if err := s.Yield("v", term%2 == 0); err != nil {

@@ -19,8 +19,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
+
+	"golang.org/x/sync/singleflight"
 
 	"appliance/nfs/copies"
 	"appliance/nfs/rpc"
@@ -86,6 +89,9 @@ type Server struct {
 	bad map[string]error // volumes that cannot be opened, and why
 
 	places map[string]*place
+
+	positions singleflight.Group        // by volume
+	probing   atomic.Pointer[time.Time] // since when the disk has not answered Probe; nil: it has
 }
 
 var volumeName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,127}$`)
@@ -181,7 +187,7 @@ func (s *Server) RemoveVolume(name string) (freed uint64, err error) {
 	p := s.silence(name, func(*place) { delete(s.bad, name) })
 	p.use.Lock()
 	defer p.use.Unlock()
-	if err := errors.Join(s.yield(name, p, true), p.copy.Close()); err != nil {
+	if err := errors.Join(s.yield(name, p, true, 0), p.copy.Close()); err != nil {
 		s.o.Log.Warn("removed volume was not closed properly", "volume", name, "err", err)
 	}
 	if err := s.settle(name, p, false); err != nil {
@@ -275,6 +281,13 @@ func (s *Server) Serving() []string {
 	return slices.Sorted(maps.Keys(s.ex))
 }
 
+// Serves reports whether this node serves a volume.
+func (s *Server) Serves(name string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.ex[name] != nil
+}
+
 func (s *Server) export(name string) (*export, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -283,21 +296,6 @@ func (s *Server) export(name string) (*export, error) {
 		return nil, s.missing(name)
 	}
 	return x, nil
-}
-
-// hangTime is how long the disk may take for a write.
-const hangTime = 4 * time.Second
-
-// Err returns why a volume that is served cannot be used: it has stopped, or its disk hangs.
-func (s *Server) Err(name string) error {
-	x, err := s.export(name)
-	if err != nil {
-		return nil
-	}
-	if d := x.vol.Hangs(); d > hangTime {
-		return fmt.Errorf("the disk has not written anything for %s", d.Round(time.Second))
-	}
-	return x.vol.Err()
 }
 
 // HasSpaceAgain is store.Volume.HasSpaceAgain for a volume that is served.
@@ -365,20 +363,25 @@ func (s *Server) ServeVolume(ctx context.Context, c net.Conn, peer, volume strin
 	return x.serve(ctx)
 }
 
-// Close closes all connections, and the volumes after a checkpoint. Copies get all that was written.
+// closeTime limits the checkpoints of Close.
+const closeTime = 5 * time.Second
+
+// Close closes all connections, and the volumes after a checkpoint, if that takes no more than a few seconds. Copies get
+// all that was written.
 func (s *Server) Close() error {
-	var errs []error
-	for _, name := range s.Serving() {
-		errs = append(errs, s.Yield(name, false))
-	}
 	s.mu.Lock()
 	names := slices.Collect(maps.Keys(s.places))
 	s.mu.Unlock()
-	for _, name := range names {
-		p := s.silence(name, func(p *place) { p.serving = true }) // for good
-		p.use.Lock()
-		errs = append(errs, p.copy.Close())
-		p.use.Unlock()
+	errs := make([]error, len(names))
+	var all sync.WaitGroup
+	for i, name := range names {
+		all.Go(func() {
+			p := s.silence(name, func(p *place) { p.closed = true })
+			p.use.Lock()
+			defer p.use.Unlock()
+			errs[i] = errors.Join(s.yield(name, p, false, closeTime), p.copy.CloseWithin(closeTime))
+		})
 	}
+	all.Wait()
 	return errors.Join(errs...)
 }

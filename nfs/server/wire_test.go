@@ -218,7 +218,7 @@ func TestRetryAfterRestart(t *testing.T) {
 	if st, _ := w.raw(moved); st != proto.OK {
 		t.Fatal(st)
 	}
-	if err := w.x.close(false); err != nil {
+	if err := w.x.close(false, closeTime); err != nil {
 		t.Fatal(err)
 	}
 	w2 := newWire(t, dir)
@@ -236,7 +236,7 @@ func TestRetryAfterRestart(t *testing.T) {
 		t.Fatal(st)
 	}
 	first := append([]byte(nil), d.Rest()[len(d.Rest())-handleLen:]...)
-	if err := w2.x.close(false); err != nil {
+	if err := w2.x.close(false, closeTime); err != nil {
 		t.Fatal(err)
 	}
 	w3 := newWire(t, dir)

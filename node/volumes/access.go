@@ -76,25 +76,24 @@ func (v *Service) authorize(peer, identity string) error {
 // fence revokes at once the locks of nodes that were declared down, so that
 // tasks on other nodes that share the volume do not wait for leases to expire.
 // The only writer of a volume keeps it until the next writer comes.
-func (v *Service) fence(snap *state.Snapshot) {
-	before := v.fenced
-	v.fenced = map[string]time.Time{} // without volumes that this node serves no more
-	serving := v.server.Serving()
+func (w *worker) fence(snap *state.Snapshot) {
+	before := w.fenced
+	w.fenced = map[string]time.Time{}
+	if !w.v.server.Serves(w.identity) {
+		return
+	}
 	for n := range state.Nodes.All(snap) {
 		if n.Status == model.NodeReady || n.StartedAt.IsZero() {
 			continue
 		}
-		for _, name := range serving {
-			key := n.ID + " " + name
-			if _, onlyWriter := claimed(snap, name, n.ID); onlyWriter {
-				continue
-			}
-			if v.fenced[key] = n.StatusSince; before[key].Equal(n.StatusSince) {
-				continue
-			}
-			if err := v.server.Fence(name, n.ID); err != nil {
-				v.Log.Warn("cannot revoke the locks of a node that is down; they expire later", "volume", name, "node", n.Name, "err", err)
-			}
+		if _, onlyWriter := claimed(snap, w.identity, n.ID); onlyWriter {
+			continue
+		}
+		if w.fenced[n.ID] = n.StatusSince; before[n.ID].Equal(n.StatusSince) {
+			continue
+		}
+		if err := w.v.server.Fence(w.identity, n.ID); err != nil {
+			w.v.Log.Warn("cannot revoke the locks of a node that is down; they expire later", "volume", w.identity, "node", n.Name, "err", err)
 		}
 	}
 }

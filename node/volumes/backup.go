@@ -104,7 +104,7 @@ func (v *Service) awaitServed(ctx context.Context, identity string) *model.Volum
 		case !here: // the caller may know more
 			v.sync(ctx)
 			synced = true
-		case vol.Local || slices.Contains(v.server.Serving(), identity) || sleep.For(ctx, 10*time.Millisecond) != nil:
+		case vol.Local || v.server.Serves(identity) || sleep.For(ctx, 10*time.Millisecond) != nil:
 			return vol
 		}
 	}

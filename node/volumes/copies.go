@@ -1,7 +1,6 @@
 package volumes
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,14 +10,12 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"appliance/nfs/copies"
 	"appliance/nfs/rpc"
-	"appliance/nfs/server"
 	"appliance/nfs/store"
 	"appliance/raft/command"
 	"appliance/raft/model"
@@ -185,15 +182,15 @@ var errReplaced = errors.New("another master serves the volume already")
 
 // position returns the end of the log of a master's copy, which does not change for a while then.
 func (v *Service) position(ctx context.Context, snap *state.Snapshot, node string, vol *model.Volume) (at store.Position, err error) {
+	ctx, cancel := context.WithTimeout(ctx, positionTime)
+	defer cancel()
 	if node == v.Node.ID {
-		return v.server.Position(vol.Identity())
+		return v.server.Position(ctx, vol.Identity())
 	}
 	n := state.Nodes.Get(snap, node)
 	if n == nil {
 		return at, errors.New("it was removed")
 	}
-	ctx, cancel := context.WithTimeout(ctx, positionTime)
-	defer cancel()
 	query := url.Values{"id": {vol.Identity()}, "term": {strconv.FormatUint(vol.Term, 10)}}
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+wire.WithPort(n.Addr)+PathPosition+"?"+query.Encode(), nil)
 	if err != nil {
@@ -228,7 +225,7 @@ func (v *Service) ServePosition(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, errReplaced.Error(), http.StatusConflict)
 		return
 	}
-	at, err := v.server.Position(id)
+	at, err := v.server.Position(r.Context(), id)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusNotFound)
 		return
@@ -306,184 +303,4 @@ func (v *Service) record(ctx context.Context, identity string, inSync []string) 
 		v.sync(ctx) // another change may have been faster
 	}
 	return err
-}
-
-// serve has this master serve the volumes whose primary it is, and no others, until ctx ends. It fences lost
-// nodes there.
-func (v *Service) serve(ctx context.Context) error {
-	defer v.server.Close()
-	for ctx.Err() == nil {
-		snap := v.Store.Snapshot()
-		every := sweepEvery
-		if !v.adopt(ctx, snap) {
-			every = retryEvery
-		}
-		v.fence(snap)
-		wait, cancel := context.WithTimeout(ctx, every)
-		_ = snap.Wait(wait, state.Volumes.Name, state.Nodes.Name)
-		cancel()
-	}
-	return nil
-}
-
-// adopt does that once. It returns false if something has failed.
-func (v *Service) adopt(ctx context.Context, snap *state.Snapshot) (done bool) {
-	for _, id := range v.server.Serving() { // with copies, another master takes its place
-		if vol := identified(snap, id); vol != nil && len(vol.Members) < 2 && len(vol.InSync) < 2 && v.server.HasSpaceAgain(id) {
-			v.Log.Info("the disk has space again for a volume that had stopped", "volume", id)
-			_ = v.server.Yield(id, true) // returns why it had stopped; it is opened below, as after a restart
-		}
-	}
-	serving := v.server.Serving()
-	for _, id := range serving {
-		if vol := identified(snap, id); vol == nil || vol.Primary != v.Node.ID {
-			v.Log.Info("another master serves a volume now", "volume", id)
-			if err := v.server.Yield(id, true); err != nil {
-				v.Log.Debug("the volume had stopped", "volume", id, "err", err) // a request waited for copies
-			}
-		}
-	}
-	known := true
-	for vol := range served(snap) {
-		known = known && (vol.Primary != v.Node.ID || slices.Contains(serving, vol.Identity()))
-	}
-	if !known { // an old state may say that this node is the primary, or that no copies count
-		if !v.sync(ctx) {
-			return false
-		}
-		snap = v.Store.Snapshot()
-	}
-	var failed atomic.Bool
-	var all errgroup.Group
-	all.SetLimit(maxAtOnce)
-	for vol := range served(snap) {
-		if vol.Primary != v.Node.ID || v.leaving.Load() {
-			continue
-		}
-		all.Go(func() error {
-			err := v.lead(vol)
-			v.noteFailure(vol.Identity(), err)
-			if err == nil && vol.Next != "" && vol.Next != v.Node.ID {
-				if err = v.hand(ctx, vol, "as it was asked for", vol.Next); err != nil {
-					failed.Store(true) // it is tried again
-					return v.keep(ctx, vol.Identity(), err)
-				}
-			}
-			if err == nil {
-				return nil
-			}
-			failed.Store(true)
-			v.Log.Error("cannot serve volume", "volume", vol.Identity(), "err", err)
-			return v.replace(ctx, vol, "its data on "+v.Node.Name+" cannot be used")
-		})
-	}
-	if err := all.Wait(); err != nil && ctx.Err() == nil {
-		v.Log.Warn("no other master can serve a volume yet", "err", err)
-	}
-	return !failed.Load()
-}
-
-// watchDisk reports volumes that this master cannot serve any more, and has others serve them, until ctx ends.
-func (v *Service) watchDisk(ctx context.Context) error {
-	if v.Node.Role != model.RoleMaster {
-		return nil
-	}
-	for sleep.For(ctx, sleep.Next(watchEvery)) == nil {
-		snap := v.Store.Snapshot()
-		faults := v.faults(snap)
-		v.faulty.Store(&faults)
-		for _, id := range v.server.Serving() {
-			vol, err := identified(snap, id), v.server.Err(id)
-			if vol == nil || vol.Primary != v.Node.ID || err == nil || len(vol.InSync) < 2 || v.wasReplaced(vol) {
-				continue
-			}
-			if err = v.replace(ctx, vol, fmt.Sprintf("%s cannot serve it: %v", v.Node.Name, err)); err != nil {
-				v.Log.Warn("no other master can serve a volume yet", "volume", id, "err", err)
-			}
-		}
-	}
-	return nil
-}
-
-var errUnfit = errors.New("a copy that counts as complete cannot take over")
-
-// hand stops serving a volume, and then has the first of some masters serve it that has a complete copy.
-func (v *Service) hand(ctx context.Context, vol *model.Volume, why string, candidates ...string) (unfit error) {
-	own, _ := v.server.Stats(vol.Identity()) // zero if it is not served any more
-	if err := v.server.Yield(vol.Identity(), false); err != nil {
-		return err
-	}
-	if !v.sync(ctx) { // a copy may have been late
-		return errors.New("the newest state is not available")
-	}
-	now := identified(v.Store.Snapshot(), vol.Identity())
-	for _, to := range candidates {
-		if now == nil || now.Primary != v.Node.ID || !slices.Contains(now.InSync, to) {
-			continue
-		}
-		// Without writes, nobody has noticed if that master is gone or has an older disk.
-		if at, err := v.position(ctx, v.Store.Snapshot(), to, now); err != nil || at.LSN < own.LSN {
-			unfit = fmt.Errorf("%w: node %s: %w", errUnfit, to, cmp.Or(err, errors.New("it lacks changes")))
-			continue
-		}
-		return v.move(ctx, &command.MoveVolume{Name: now.Name, Epoch: now.Epoch, Primary: to, InSync: others(now.InSync, v.Node.ID), Members: now.Members, Why: why, Handed: true})
-	}
-	return unfit
-}
-
-// keep serves a volume again after hand has failed with err. A master that is unfit is not tried again.
-func (v *Service) keep(ctx context.Context, identity string, err error) error {
-	vol := identified(v.Store.Snapshot(), identity) // a copy may have become complete meanwhile
-	if vol == nil || vol.Primary != v.Node.ID {
-		return nil
-	}
-	if errors.Is(err, errUnfit) {
-		err = errors.Join(err, v.move(ctx, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: vol.Primary, InSync: vol.InSync, Members: vol.Members}))
-	}
-	return errors.Join(err, v.lead(vol))
-}
-
-// leaveTime limits Leave.
-const leaveTime = 3 * time.Second
-
-// Leave hands the volumes that this node serves to other masters, before the node stops.
-func (v *Service) Leave() {
-	ctx, cancel := context.WithTimeout(context.Background(), leaveTime)
-	defer cancel()
-	v.leaving.Store(true)
-	snap := v.Store.Snapshot()
-	var all errgroup.Group
-	for _, id := range v.server.Serving() {
-		vol := identified(snap, id)
-		if vol == nil {
-			continue
-		}
-		if to := slices.DeleteFunc(others(vol.InSync, v.Node.ID), v.Lost); len(to) > 0 {
-			all.Go(func() error { return v.hand(ctx, vol, v.Node.Name+" stops", to...) })
-		}
-	}
-	if err := all.Wait(); err != nil {
-		v.Log.Warn("a volume is not available until another master notices that this one has stopped", "err", err)
-	}
-}
-
-// others returns the nodes without one.
-func others(nodes []string, without string) []string {
-	return slices.DeleteFunc(slices.Clone(nodes), func(n string) bool { return n == without })
-}
-
-// lead serves a volume, or changes which copies it shall have.
-func (v *Service) lead(vol *model.Volume) error {
-	id := vol.Identity()
-	if !slices.Contains(v.server.Volumes(), id) {
-		if vol.Term > 0 || len(others(vol.InSync, v.Node.ID)) > 0 || v.had(id) {
-			return v.gone(vol)
-		}
-		if err := v.server.CreateVolume(id, server.VolumeOptions{Mode: cmp.Or(vol.Mode, 0o777), UID: vol.UID, GID: vol.GID}); err != nil {
-			return err
-		}
-	}
-	v.remember(id)
-	return v.server.Lead(id, server.Term{Epoch: vol.Term, Handed: vol.Handed, InSync: others(vol.InSync, v.Node.ID), Wanted: others(vol.Members, v.Node.ID),
-		MaxBytes: vol.MaxBytes})
 }

@@ -25,7 +25,7 @@ func TestDamageOfVolumesAndCopies(t *testing.T) {
 	volume := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "data") }
 	data := bytes.Repeat([]byte("data"), 2048)
 	eventually(t, "served", func() bool { return primary.write(t, volume(), "f", data) == nil })
-	if err := primary.server.Yield("data@1", false); err != nil { // computes the checksums
+	if err := primary.server.Close(); err != nil { // computes the checksums
 		t.Fatal(err)
 	}
 	file := func(m master) string { return filepath.Join(m.dir, "data@1", "store", "data", "02", "2") }

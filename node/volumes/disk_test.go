@@ -97,23 +97,20 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// breakDisk puts a pipe in the place of the log of a master's volumes: fdatasync fails then. If the pipe is full, writes
-// hang before, until remove is called; then they fail, too.
+// breakDisk puts a pipe in the place of the log of a master's volumes, so that writes fail. Or the data of the second file
+// of volume "data" and the probe hang, until remove is called.
 func breakDisk(t *testing.T, m master, hang bool) (remove func()) {
 	t.Helper()
+	if hang {
+		_, endFile := hangAt(t, filepath.Join(m.dir, "data@1", "store", "data", "03", "3"))
+		_, endProbe := hangAt(t, filepath.Join(m.dir, ".probe"))
+		return func() { endFile(); endProbe() }
+	}
 	r, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer w.Close()
-	if _, err := unix.FcntlInt(r.Fd(), unix.F_SETPIPE_SZ, 4096); err != nil {
-		t.Fatal(err)
-	}
-	if hang {
-		if _, err := w.Write(make([]byte, 4096)); err != nil {
-			t.Fatal(err)
-		}
-	}
 	replaceLog(t, m, w)
 	return func() { r.Close() }
 }
@@ -133,7 +130,7 @@ func replaceLog(t *testing.T, m master, w *os.File) {
 		}
 		fd, err := strconv.Atoi(f.Name())
 		if err == nil {
-			err = unix.Dup3(int(w.Fd()), fd, unix.O_CLOEXEC) // Fd makes writes to the pipe block
+			err = unix.Dup3(int(w.Fd()), fd, unix.O_CLOEXEC)
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -185,9 +182,7 @@ func TestMasterWithABadDiskHandsItsVolumesOver(t *testing.T) {
 			t.Parallel()
 			c := commandtest.New()
 			all := masters(t, c, "mm1", "mm2")
-			c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}}})
-			volume := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "data") }
-			eventually(t, "two complete copies", func() bool { return len(volume().InSync) == 2 })
+			volume := onBoth(t, c, "data")
 			if err := all["mm1"].write(t, volume(), "before", []byte("acknowledged")); err != nil {
 				t.Fatal(err)
 			}

@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -78,11 +79,20 @@ func (v *Service) failure(identity string) (why, fix string) {
 	var known *model.Error
 	switch {
 	case err == nil:
-		return "", ""
+		return v.delay(identity)
 	case errors.As(err, &known):
 		return known.What + ": " + known.Why, known.Fix
 	}
 	return err.Error(), "see whether the disk works and has space: dmesg, df; then: systemctl restart appliance"
+}
+
+// delay is failure for a volume that is not served because it takes long to open or close it.
+func (v *Service) delay(identity string) (why, fix string) {
+	since, busy := v.busy.Load(identity)
+	if !busy || time.Since(since.(time.Time)) < openTime || v.server.Serves(identity) {
+		return "", ""
+	}
+	return fmt.Sprintf("it takes more than %s to open or close it", openTime), "wait if it has millions of files; otherwise see whether the disk works: dmesg, iostat -x"
 }
 
 // wasReplaced reports whether other masters know of a later primary of a volume. With a full disk this one cannot store that.

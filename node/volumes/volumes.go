@@ -45,6 +45,7 @@ type Service struct {
 	copying atomic.Int32                         // requests for files, see Files
 	leaving atomic.Bool                          // no volume is served any more
 
+	busy     sync.Map // identity -> since when its worker is in reconcile
 	failures sync.Map // identity -> why this master could not begin to serve the volume
 	replaced sync.Map // identity -> a term of which other masters have said that it is over
 
@@ -53,8 +54,6 @@ type Service struct {
 	sizing     sync.Mutex         // held while the file system of a local volume is made, mounted, enlarged or removed
 
 	orphans []os.DirEntry // in unlisted at the start; used only by discard
-
-	fenced map[string]time.Time // node id and volume -> StatusSince of the node when it was fenced; used only by serve
 }
 
 // Config is what a Service needs.

@@ -93,7 +93,7 @@ var Scenarios = []Scenario{
 	{"volume-disk", "the disk of the master that serves the volumes becomes slow, is full, and hangs", 48 * s, []Step{
 		{At: 2 * s, Do: fault.SlowDisk, On: "volume", For: 12 * s, Spec: Spec{Delay: 300 * time.Millisecond}},
 		{At: 18 * s, Do: fault.FullDisk, On: "volume", For: 12 * s},
-		{At: 34 * s, Do: fault.HungDisk, On: "volume", For: 12 * s}}, false, true},
+		{At: 34 * s, Do: fault.HungDisk, On: "volume", Replaced: true, For: 12 * s}}, false, true},
 	{"restart-all", "the services are restarted gracefully, one after the other, as in an upgrade", 26 * s, []Step{
 		{At: 1 * s, Every: 3500 * time.Millisecond, Do: restart, On: "next"}}, false, false},
 	{"slow-links", "a master and an agent have slow network links", 28 * s, []Step{

@@ -1,0 +1,63 @@
+package server
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+)
+
+const (
+	hangTime   = 4 * time.Second // how long the disk may take for a write
+	probeFile  = ".probe"
+	probeBytes = 4 << 10
+)
+
+// Probe makes a durable write to the disk, if this node has used it for volumes, and returns when that has ended. So Err knows
+// of a disk that hangs, wherever requests wait for it. Their own time would not tell: a good disk may need long to truncate
+// a large file. Errors are left to the volumes. Only one call may run at a time.
+func (s *Server) Probe() {
+	s.mu.Lock()
+	unused := len(s.places) == 0
+	s.mu.Unlock()
+	if unused {
+		return
+	}
+	now := time.Now()
+	s.probing.Store(&now)
+	defer s.probing.Store(nil)
+	if f, err := os.OpenFile(filepath.Join(s.dir, probeFile), os.O_CREATE|os.O_WRONLY|syscall.O_DSYNC, 0o600); err == nil {
+		_, _ = f.Write(make([]byte, probeBytes))
+		f.Close()
+	}
+}
+
+// probeTakes returns for how long Probe has been running.
+func (s *Server) probeTakes() time.Duration {
+	if since := s.probing.Load(); since != nil {
+		return time.Since(*since)
+	}
+	return 0
+}
+
+// hung returns an error if a write takes too long.
+func hung(write time.Duration) error {
+	if write <= hangTime {
+		return nil
+	}
+	return fmt.Errorf("the disk has not written anything for %s", write.Round(time.Second))
+}
+
+// Err returns why a volume cannot be used on this node: the disk hangs, or it is served and has stopped. It does not wait for
+// the disk.
+func (s *Server) Err(name string) error {
+	x, err := s.export(name)
+	if err != nil {
+		return hung(s.probeTakes())
+	}
+	if err := hung(max(x.vol.Hangs(), s.probeTakes())); err != nil {
+		return err
+	}
+	return x.vol.Err()
+}

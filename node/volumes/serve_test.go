@@ -1,0 +1,137 @@
+package volumes
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"appliance/raft/command"
+	"appliance/raft/command/commandtest"
+	"appliance/raft/model"
+	"appliance/raft/state"
+)
+
+// adopt does the work of all workers once. It returns false if one would try again.
+func (v *Service) adopt(ctx context.Context, snap *state.Snapshot) bool {
+	ids, done := v.server.Serving(), true
+	for vol := range served(snap) {
+		if !slices.Contains(ids, vol.Identity()) {
+			ids = append(ids, vol.Identity())
+		}
+	}
+	for _, id := range ids {
+		done = (&worker{v: v, identity: id, opening: make(chan struct{}, 1)}).reconcile(ctx, snap) && done
+	}
+	return done
+}
+
+// onBoth creates a volume of mm1, and waits for its copy on mm2. It returns a function for its current row.
+func onBoth(t *testing.T, c *commandtest.Cluster, name string) (volume func() *model.Volume) {
+	t.Helper()
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: name, ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}}})
+	volume = func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), name) }
+	eventually(t, "two complete copies of "+name, func() bool { return len(volume().InSync) == 2 })
+	return volume
+}
+
+// hangAt makes those wait who open a file, until end is called or the test ends; the kernel allows 45 s (fcntl(2), leases).
+// waits reports whether anybody does.
+func hangAt(t *testing.T, path string) (waits func() bool, end func()) {
+	t.Helper()
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	f, err := os.Create(path + ".new") // the old one may be open
+	if err != nil {
+		t.Fatal(err)
+	}
+	end = func() { f.Close() }
+	t.Cleanup(end)
+	_, err = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK)
+	if err := errors.Join(err, os.Rename(f.Name(), path)); err != nil {
+		t.Fatal(err)
+	}
+	return func() bool { lease, _ := unix.FcntlInt(f.Fd(), unix.F_GETLEASE, 0); return lease != unix.F_WRLCK }, end
+}
+
+// moveAsAsked is "appliance volumes move".
+func moveAsAsked(t *testing.T, c *commandtest.Cluster, volume func() *model.Volume, to master) {
+	t.Helper()
+	eventually(t, "two complete copies", func() bool { return len(volume().InSync) == 2 })
+	vol := volume()
+	c.Must(&command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: vol.Primary, InSync: vol.InSync, Members: vol.Members, Next: to.Node.ID})
+	eventually(t, to.Node.Name+" serves it", func() bool { return to.server.Serves(vol.Identity()) })
+}
+
+// While one volume cannot be closed and another not opened, their master creates, hands over and takes over a third.
+func TestVolumesDoNotWaitForEachOther(t *testing.T) {
+	t.Parallel()
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	m, closing := all["mm1"], onBoth(t, c, "closing")
+	waits, end := hangAt(t, filepath.Join(m.dir, "closing@1", "store", "data", "02", "2"))
+	defer end()
+	lost := make(chan error, 1)
+	go func() { lost <- m.write(t, closing(), "f", []byte("x")) }()
+	t.Cleanup(func() { <-lost })
+	eventually(t, "a request hangs", waits)
+	if err := all["mm2"].replace(t.Context(), closing(), "test"); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "it is given up", func() bool { return !m.server.Serves("closing@1") })
+	hangAt(t, filepath.Join(m.dir, "opening@1", "volume.json"))
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "opening", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1"}}})
+
+	third := onBoth(t, c, "third")
+	moveAsAsked(t, c, third, all["mm2"])
+	moveAsAsked(t, c, third, m)
+	if err := m.write(t, third(), "f", []byte("x")); err != nil {
+		t.Error(err)
+	}
+	if err := m.HasCopy(t.Context(), closing(), m.Node.ID); !errors.Is(err, context.DeadlineExceeded) {
+		t.Error("as the leader, it asks for its own copy:", err)
+	}
+	eventually(t, "the one that nobody serves is reported", func() bool {
+		faults := m.Faults()
+		return len(faults) == 1 && faults[0].Name == "opening" && strings.Contains(faults[0].Why, "to open")
+	})
+}
+
+// Requests may wait in any system call, or there may be none yet.
+func TestVolumesLeaveAHungDiskWithoutAWriteToTheLog(t *testing.T) {
+	t.Parallel()
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	volumes := []func() *model.Volume{onBoth(t, c, "one"), onBoth(t, c, "two")}
+	hangAt(t, filepath.Join(all["mm1"].dir, ".probe"))
+	for _, volume := range volumes {
+		eventually(t, "it moves", func() bool { vol := volume(); return vol.Primary == "id-mm2" && len(vol.InSync) == 2 })
+		if err := all["mm2"].replace(t.Context(), volume(), "test"); err != nil || volume().Primary != "id-mm2" {
+			t.Error("it returns to the disk that hangs", err)
+		}
+	}
+}
+
+// Apps wait during a move, and a checkpoint takes its time for each new file.
+func TestMoveWaitsForNoCheckpoint(t *testing.T) {
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	m, volume := all["mm1"], onBoth(t, c, "data")
+	hangAt(t, filepath.Join(m.dir, "data@1", "store", "snapshot.tmp"))
+	for i, to := range []master{all["mm2"], m} {
+		if err := all[strings.TrimPrefix(volume().Primary, "id-")].write(t, volume(), strconv.Itoa(i), []byte("x")); err != nil {
+			t.Fatal(err)
+		}
+		moveAsAsked(t, c, volume, to)
+	}
+	if s, err := m.server.Stats("data@1"); err != nil || s.Bytes != 2 {
+		t.Errorf("%+v, %v", s, err)
+	}
+}
