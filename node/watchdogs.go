@@ -77,6 +77,7 @@ func (n *Node) readMore(s *doctor.Sample) {
 		s.Conflict = err.Error()
 	}
 	s.Damaged, s.Unserved = slices.Clone(n.volumes.Damaged()), n.volumes.Faults()
+	s.Quotas = n.volumes.Quotas()
 	if n.voter != nil {
 		at, index := archives.Newest(n.cfg.Dir(config.SnapshotDir))
 		s.Damaged = append(s.Damaged, n.archives.Damaged()...)

@@ -15,6 +15,7 @@ import (
 	"appliance/discovery"
 	"appliance/node/api"
 	"appliance/node/config"
+	"appliance/node/doctor"
 	"appliance/raft/model"
 
 	"github.com/spf13/cobra"
@@ -289,6 +290,9 @@ func (a *app) volumesCmd() *cobra.Command {
 		p.Row("VOLUME", "SERVED BY", "IN SYNC", "USED", "LIMIT", "STATE")
 		for _, v := range list {
 			state := "ok"
+			if full, figures := doctor.QuotaOf(v.Volume, v.VolumeStatus).State(); full != "" {
+				state = full + ": " + figures
+			}
 			switch {
 			case !v.Alive:
 				state = "unavailable: " + v.PrimaryName + " is down"
@@ -297,7 +301,7 @@ func (a *app) volumesCmd() *cobra.Command {
 			case v.UsedBytes == nil && !v.Local:
 				state = "unknown: " + v.PrimaryName + " has not reported it"
 			case len(v.InSync) < len(v.Members):
-				state = fmt.Sprintf("ok, %d of %d copies", len(v.InSync), len(v.Members))
+				state += fmt.Sprintf(", %d of %d copies", len(v.InSync), len(v.Members))
 			}
 			used, limit := "-", "-"
 			if v.UsedBytes != nil {

@@ -115,7 +115,7 @@ func serveCluster(e *testscript.Env) error {
 	for _, run := range []func(context.Context) error{catalog.Run, loop.Run, func(ctx context.Context) error { c.Agents(ctx); return nil }} {
 		schedtest.Start(t, func(ctx context.Context) { _ = run(ctx) }) // it ends with its context
 	}
-	own := (&api.Server{Store: c.Store, Cluster: cluster{c, catalog}, Registries: &logins{}, Certificates: certificates{}, Volumes: volumes{dir: e.WorkDir}, Version: "v1.2.3", Log: log,
+	own := (&api.Server{Store: c.Store, Cluster: cluster{c, catalog}, Registries: &logins{}, Certificates: certificates{}, Volumes: volumes{proposer: c, dir: e.WorkDir}, Version: "v1.2.3", Log: log,
 		Proposer:  &api.Admission{Next: c, Store: c.Store, Admit: sched.Admit, Images: images{}},
 		Authorize: func(*http.Request, api.Need) error { return nil }}).Handler()
 	dialect := consul.New(consul.Config{Store: c.Store, Catalog: catalog, Proposer: c, Leader: func() string { return "mm1" }, Log: log,
@@ -178,11 +178,19 @@ func (cluster) Logs(_ context.Context, t *model.Task, stream string, _ bool, _ i
 // volumes has one directory for the files of all volumes.
 type volumes struct {
 	api.Volumes
-	dir string
+	proposer command.Proposer
+	dir      string
 }
 
 func (volumes) Status(context.Context) map[string]model.VolumeStatus {
-	return map[string]model.VolumeStatus{"uploads": {UsedBytes: new(uint64(3 << 20)), Failed: "volume stopped"}}
+	return map[string]model.VolumeStatus{"uploads": {UsedBytes: new(uint64(3 << 20)), Failed: "volume stopped"},
+		"photos": {UsedBytes: new(uint64(3 << 20)), Files: 2000}}
+}
+
+func (v volumes) Create(ctx context.Context, vol model.Volume) error {
+	vol.Primary, vol.InSync = "mm1", []string{"mm1"}
+	_, err := command.Do(ctx, v.proposer, &command.PutVolume{Volume: vol})
+	return err
 }
 
 func (v volumes) Files(w http.ResponseWriter, r *http.Request, _ *model.Volume, do shell.Action) error {

@@ -32,6 +32,7 @@ const (
 	OldBackup   Code = 54
 	Unserved    Code = 55
 	FewCopies   Code = 56
+	VolumeFull  Code = 57
 
 	OtherVersion Code = 60
 	PartDown     Code = 61
@@ -51,7 +52,7 @@ var titles = map[Code]string{
 	LeafCert: "the node's certificate was not renewed", CACert: "the cluster's CA expires soon", HostCert: "an app's certificate is not renewed", Tolerance: "the cluster tolerates too few losses of masters",
 	MastersAway: "the masters do not answer", StaleState: "the node has no contact with the masters", IDConflict: "two nodes use the same identity",
 	OldSnapshot: "there is no recent snapshot", DamagedFile: "a file is damaged", VolumeAway: "a volume is not available", OneCopy: "a volume has one copy only", OldBackup: "there is no recent backup", OtherVersion: "nodes run different versions", PartDown: "a part of the node does not work",
-	Unserved: "a master cannot serve a volume", FewCopies: "volumes lack a copy",
+	Unserved: "a master cannot serve a volume", FewCopies: "volumes lack a copy", VolumeFull: "a volume is full or almost full",
 	BrokenLink: "a link between nodes is broken", SilentNode: "a node does not answer", NoAnswer: "a node does not send its findings",
 	Diverged: "a node's state differs from the others'",
 }

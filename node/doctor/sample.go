@@ -28,6 +28,7 @@ type Sample struct {
 	Damaged  []Damage
 	Volumes  []Volume
 	Unserved []VolumeFault
+	Quotas   []Quota // of the volumes whose primary this node is
 	Backup   Backup
 	Version  string
 	Nodes    []Member // without those that have left

@@ -191,6 +191,7 @@ func (v *Service) sizedStatus(vol *model.Volume) model.VolumeStatus {
 	status := model.VolumeStatus{SizeBytes: uint64(size)}
 	if free, mounted := own.Free(); mounted {
 		status.UsedBytes = new(uint64(max(0, size-free)))
+		status.Files, status.MaxFiles = own.Files()
 	}
 	if err := own.Err(); err != nil {
 		status.Failed = err.Error() + "; restart its app"

@@ -134,8 +134,13 @@ func reported(snap *state.Snapshot) iter.Seq[*model.Volume] {
 	return volumesThat(snap, func(vol *model.Volume) bool { return !vol.Local || sized(vol) })
 }
 
-// ServeStatus returns the status of the volumes whose primary this node is, by identity.
+// ServeStatus responds with ownStatus.
 func (v *Service) ServeStatus(w http.ResponseWriter, _ *http.Request) {
+	_ = json.NewEncoder(w).Encode(v.ownStatus()) // the caller notices a truncated one
+}
+
+// ownStatus returns the status of the volumes whose primary this node is, by identity. It may wait for the disk.
+func (v *Service) ownStatus() map[string]model.VolumeStatus {
 	out := map[string]model.VolumeStatus{}
 	for vol := range reported(v.Store.Snapshot()) {
 		if vol.Primary != v.Node.ID || v.wasReplaced(vol) {
@@ -146,10 +151,10 @@ func (v *Service) ServeStatus(w http.ResponseWriter, _ *http.Request) {
 		} else if why, _ := v.failure(vol.Identity()); why != "" { // then Stats may hang
 			out[vol.Identity()] = model.VolumeStatus{Failed: why}
 		} else if s, err := v.server.Stats(vol.Identity()); err == nil {
-			out[vol.Identity()] = model.VolumeStatus{Failed: s.Failed, UsedBytes: &s.Bytes}
+			out[vol.Identity()] = model.VolumeStatus{Failed: s.Failed, UsedBytes: &s.Bytes, Files: max(s.Inodes, s.MaxFiles-s.FreeFiles), MaxFiles: s.MaxFiles}
 		}
 	}
-	_ = json.NewEncoder(w).Encode(out) // the caller notices a truncated one
+	return out
 }
 
 // Status asks the primaries for the status of their volumes, by identity. Those of nodes that do not respond in

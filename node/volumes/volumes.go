@@ -42,6 +42,7 @@ type Service struct {
 
 	damage  atomic.Pointer[[]doctor.Damage]      // see Damaged
 	faulty  atomic.Pointer[[]doctor.VolumeFault] // see Faults
+	quotas  atomic.Pointer[[]doctor.Quota]       // see Quotas
 	copying atomic.Int32                         // requests for files, see Files
 	leaving atomic.Bool                          // no volume is served any more
 
@@ -129,6 +130,7 @@ func (v *Service) Run(ctx context.Context) error {
 	all.Go(func() error { return v.watchDisk(ctx) })
 	all.Go(func() error { return v.discard(ctx) })
 	all.Go(func() error { return v.watchDamage(ctx) })
+	all.Go(func() error { return v.watchQuotas(ctx) })
 	all.Go(func() error { return v.scrub(ctx) })
 	return all.Wait()
 }

@@ -359,7 +359,7 @@ func TestLocalVolumeWithASize(t *testing.T) {
 	if err := write(); !errors.Is(err, syscall.ENOSPC) {
 		t.Error("beyond the size:", err)
 	}
-	if s := v.sizedStatus(row()); s.SizeBytes != 32<<20 || s.UsedBytes == nil || *s.UsedBytes < 30<<20 {
+	if s := v.sizedStatus(row()); s.SizeBytes != 32<<20 || s.UsedBytes == nil || *s.UsedBytes < 31<<20 || s.Files == 0 || s.MaxFiles <= s.Files {
 		t.Errorf("full: %+v", s)
 	}
 	if _, err := start("db.3", 100); model.CodeOf(err) != model.CodeExhausted {

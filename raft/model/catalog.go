@@ -139,6 +139,8 @@ type VolumeStatus struct {
 	// SizeBytes is that of a local volume's own file system, which may have grown. UsedBytes then includes
 	// what that needs for itself.
 	SizeBytes uint64 `json:"sizeBytes,omitempty"`
+	Files     uint64 `json:"files,omitempty"`    // directories count, too
+	MaxFiles  uint64 `json:"maxFiles,omitempty"` // 0: not known
 }
 
 // RemovedVolume is a volume whose data some masters have not deleted yet. The row is removed with the last of them.

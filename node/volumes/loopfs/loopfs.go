@@ -117,6 +117,13 @@ func (fs FS) Free() (bytes int64, mounted bool) {
 	return int64(st.Bavail) * blockSize, true
 }
 
+// Files returns how many inodes of a mounted file system are in use, and how many it has.
+func (fs FS) Files() (used, total uint64) {
+	var st unix.Statfs_t
+	_ = unix.Statfs(fs.Dir, &st) // else both are 0
+	return st.Files - st.Ffree, st.Files
+}
+
 // Err returns why a mounted file system must be mounted again: its data would be lost, or it takes no more.
 func (fs FS) Err() error {
 	loop, err := fs.openDevice()
