@@ -89,6 +89,9 @@ func (a *app) changeVolume(cmd *cobra.Command, path string, in any, done string)
 	if err := c.Post(cmd.Context(), path, in, &out); err != nil {
 		return err
 	}
+	if note, ok := out["note"]; ok {
+		fmt.Fprintln(a.errOut, "note:", note)
+	}
 	return a.show(out, func(p *ui.Printer) { p.Line("%s", done) })
 }
 

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"slices"
 	"time"
@@ -42,6 +43,12 @@ type NewVolume struct {
 type ResizeVolume struct {
 	Name     string `json:"name"`
 	MaxBytes uint64 `json:"maxBytes"` // 0: no limit
+}
+
+// VolumeResized is its response.
+type VolumeResized struct {
+	ResizeVolume
+	Note string `json:"note,omitempty"` // if the volume is known to exceed the new limit
 }
 
 // CloneVolume is the body of POST /volumes/clone.
@@ -190,5 +197,21 @@ func (s *Server) resizeVolume(ctx context.Context, in *ResizeVolume) (any, error
 		return nil, err
 	}
 	_, err := command.Do(ctx, s.Proposer, &command.ResizeVolume{Name: in.Name, MaxBytes: in.MaxBytes, At: time.Now().UTC()})
-	return in, err
+	out := VolumeResized{ResizeVolume: *in}
+	if vol := state.Volumes.Get(s.Store.Snapshot(), in.Name); err == nil && vol != nil && in.MaxBytes > 0 && s.Volumes != nil {
+		out.Note = excess(in, s.Volumes.Status(ctx)[vol.Identity()])
+	}
+	return out, err
+}
+
+// excess says what a volume has beyond a new limit, if anything.
+func excess(in *ResizeVolume, s model.VolumeStatus) string {
+	maxFiles := max(1024, in.MaxBytes/(8<<10)) // as in nfs/store; s may still have the old limit
+	switch {
+	case s.UsedBytes != nil && *s.UsedBytes > in.MaxBytes:
+		return fmt.Sprintf("%s already uses %d MiB, more than this limit: it cannot grow until files are deleted", in.Name, (*s.UsedBytes+1<<20-1)>>20)
+	case s.Files > maxFiles:
+		return fmt.Sprintf("%s already has %d files, and this limit allows %d: none can be created until files are deleted", in.Name, s.Files, maxFiles)
+	}
+	return ""
 }
