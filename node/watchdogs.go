@@ -30,7 +30,7 @@ func (n *Node) openWatchdogs(context.Context) error {
 
 	n.watchdogs.Read, n.watchdogs.Leads, n.watchdogs.Unfit = n.readSample, n.leads, func(string, bool) {}
 	if n.voter != nil {
-		n.watchdogs.Unfit = n.voter.Unfit
+		n.watchdogs.Unfit, n.watchdogs.DiskHangs = n.voter.Unfit, n.voter.DiskHangs
 	}
 	n.part("watchdogs", n.watchdogs.Run)
 	return nil

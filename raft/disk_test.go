@@ -137,6 +137,9 @@ func TestHungDiskDoesNotEndTheOnlyPossibleLeader(t *testing.T) {
 				t.Fatalf("the only master that can lead ended: %v", err)
 			case <-time.After(7 * time.Second):
 			}
+			if !lead.Node.DiskHangs() {
+				t.Error("it does not say that its disk hangs")
+			}
 			free()
 			if away > 0 {
 				return // no majority

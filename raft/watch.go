@@ -276,5 +276,8 @@ func (n *Node) evaluateDisk(now time.Time, slowSince *time.Time) {
 	n.Unfit(unfitSlow, !slowSince.IsZero() && now.Sub(*slowSince) < slowSettle)
 	n.Unfit(unfitFull, full)
 	n.Unfit(unfitFail, failure != nil && !full)
-	n.Unfit(unfitHung, w.busy(now) > stepDownStuck)
+	n.Unfit(unfitHung, n.DiskHangs())
 }
+
+// DiskHangs reports whether a write or a probe has waited for so long that this node should not lead. It does not block.
+func (n *Node) DiskHangs() bool { return n.disk.watch.busy(time.Now()) > stepDownStuck }

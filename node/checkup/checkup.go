@@ -50,6 +50,8 @@ type Service struct {
 	Members   *membership.Members
 	Watchdogs *health.Watchdogs
 	Client    *http.Client // to other nodes
+
+	hung []string // ids of the nodes whose last report was a hung disk; used only by Sample
 }
 
 // ServeHTTP answers other nodes with the findings of this one.
@@ -125,6 +127,9 @@ func (c *Service) ask(ctx context.Context, m *model.Node) ([]doctor.Finding, err
 		return nil, err
 	}
 	alerts := c.alerts(m.ID, m.Name)
+	if slices.ContainsFunc(alerts, isHung) {
+		return []doctor.Finding{doctor.HungDisk(m.Name)}, err
+	}
 	if slices.ContainsFunc(alerts, isOverload) {
 		return alerts, err // that explains it
 	}
@@ -157,6 +162,7 @@ func (c *Service) Overloaded(id string) bool {
 	return slices.ContainsFunc(c.alerts(id, ""), isOverload)
 }
 
+func isHung(f doctor.Finding) bool        { return f.Code == doctor.DiskHangs }
 func isOverload(f doctor.Finding) bool    { return f.Code == doctor.Overload }
 func isExpired(f doctor.Finding) bool     { return f.Code == doctor.LeafCert && f.Severity == doctor.Error }
 func isMastersAway(f doctor.Finding) bool { return f.Code == doctor.MastersAway }

@@ -75,11 +75,12 @@ func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 	snap := c.Store.Snapshot()
 	s.Masters, s.Nodes, s.Leader, s.Links = nil, s.Nodes[:0], "", nil
+	c.noteHung(c.Gossip.Rows())
 	for m := range state.Nodes.All(snap) {
 		if m.Status == model.NodeLeft {
 			continue
 		}
-		member := doctor.Member{Name: m.Name, Version: m.Version, Alive: c.Members.Answers(m.ID), Down: m.Status == model.NodeDown}
+		member := doctor.Member{Name: m.Name, Version: m.Version, Alive: c.Members.Answers(m.ID), Down: m.Status == model.NodeDown, Hung: slices.Contains(c.hung, m.ID)}
 		if m.ID != c.ID && !m.StartedAt.IsZero() {
 			_, member.Since = c.Gossip.Alive(m.ID)
 		}
@@ -99,6 +100,16 @@ func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 		if from != nil && to != nil && alive && !c.hasExpired(f) {
 			s.Links = append(s.Links, doctor.Link{From: from.Name, To: to.Name, What: health.FaultText(f, from.Name, to.Name), Since: f.Since,
 				Beats: f.Kind == gossip.FaultDatagrams, Masters: from.Role == model.RoleMaster && to.Role == model.RoleMaster})
+		}
+	}
+}
+
+// noteHung keeps the report of a hung disk until its node sends another: the row of a master that has stopped expires.
+func (c *Service) noteHung(rows []gossip.Row) {
+	for _, row := range rows {
+		c.hung = slices.DeleteFunc(c.hung, func(id string) bool { return id == row.From })
+		if slices.Contains(row.Alerts, gossip.Alert{Code: uint16(doctor.DiskHangs), Error: true}) {
+			c.hung = append(c.hung, row.From)
 		}
 	}
 }

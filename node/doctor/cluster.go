@@ -313,6 +313,10 @@ func checkNodes(s *Sample, _ Previous) []Finding {
 			f.Severity, f.What = Error, n.Name+" is down"
 			f.Why = "it has not answered for so long that its apps were moved to other nodes, where they fit"
 		}
+		if n.Hung {
+			f.hung, f.Why = true, "its last report was that its disk hangs; a master then stops, so that the others can go on"
+			f.Fix = fixHung + "; if it is lost for ever, join another machine under its name"
+		}
 		out = append(out, f)
 	}
 	return out

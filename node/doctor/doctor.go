@@ -70,6 +70,8 @@ type Finding struct {
 
 	// hold is how long the condition must last before the finding is opened.
 	hold time.Duration
+	// hung: the silent node has reported that its disk hangs.
+	hung bool
 }
 
 // Report is the result of a checkup of all nodes.

@@ -365,3 +365,13 @@ func TestOutdatedCopyIsNamed(t *testing.T) {
 		t.Errorf("%+v", f)
 	}
 }
+
+func TestHungDiskExplainsSilence(t *testing.T) {
+	s := healthy()
+	s.Nodes[1].Alive, s.Nodes[1].Hung = false, true
+	for _, sign := range []sched.ProbeResult{sched.NotProbed, sched.ProcessStopped, sched.ProcessUnresponsive} {
+		if f := checkNodes(s, noneOpen)[0].Explained(sign); !strings.Contains(f.Why, "disk hangs") || strings.Contains(f.Why+f.Fix, "processors") {
+			t.Errorf("%v: %+v", sign, f)
+		}
+	}
+}

@@ -13,6 +13,10 @@ const (
 	lateWarn, lateError = time.Second, 3 * time.Second
 	// highPressure is the share of time from which a resource is named as the cause.
 	highPressure = 0.3
+	// saturated is the pressure of the processors from which writes seem to hang on any disk.
+	saturated = 0.9
+	// lateFor is how long a delay stays in Load.Late, with a margin.
+	lateFor = 12 * time.Second
 )
 
 func checkLoad(s *Sample, previous Previous) []Finding {
@@ -24,6 +28,9 @@ func checkLoad(s *Sample, previous Previous) []Finding {
 		Why: fmt.Sprintf("processes wait for a processor %.0f %% of the time, so apps here answer late, too; they are not moved to other nodes for that", 100*s.Load.CPU),
 		Fix: "see which processes use them: top; limit or scale down the apps of this node: appliance ps --node " + s.Node}
 	switch {
+	case s.Now.Before(s.Load.HungAt.Add(s.Load.Late+lateFor)) && s.Load.CPU < saturated:
+		f.What = strings.Replace(f.What, "the processors are overloaded", "the node has waited for its disk", 1)
+		f.Why, f.Fix = "a write did not return for seconds", fixHung
 	case s.Load.IO >= highPressure && s.Load.IO > s.Load.CPU:
 		f.What = strings.Replace(f.What, "processors are", "disk is", 1)
 		f.Why = fmt.Sprintf("processes wait for the disk %.0f %% of the time, so apps here answer late, too; they are not moved to other nodes for that", 100*s.Load.IO)

@@ -127,6 +127,14 @@ func checkLog(s *Sample, previous Previous) []Finding {
 	return nil
 }
 
+const fixHung = "on that machine, see whether the disk works: dmesg, smartctl; the master goes on by itself when it does"
+
+// HungDisk is the finding that a write to the disk of a master's log has not returned for seconds.
+func HungDisk(node string) Finding {
+	return Finding{Code: DiskHangs, Severity: Error, Node: node, What: DiskHangs.Title(), Fix: fixHung,
+		Why: "a write has not returned for seconds; other masters go on without this one if they are a majority, otherwise changes wait"}
+}
+
 func checkClock(s *Sample, previous Previous) []Finding {
 	var out []Finding
 	if sure := s.Clock.Ahead.Abs() - s.Clock.Slack; s.Clock.Known && sure > 0 {

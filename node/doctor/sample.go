@@ -94,6 +94,7 @@ type Clock struct {
 type Load struct {
 	CPU, IO float64
 	Late    time.Duration
+	HungAt  time.Time // when the disk was last seen to hang; IO does not show that for all file systems
 }
 
 // Files are file descriptors of the process.
@@ -112,6 +113,7 @@ type Member struct {
 	Alive   bool
 	Since   time.Time // since when Alive has its value; zero if the node was never seen
 	Down    bool      // the cluster has declared it down
+	Hung    bool      // its last report was that its disk hangs
 }
 
 // Snapshot is the newest saved state of the cluster on this master's disk.

@@ -4,17 +4,17 @@ import "appliance/sched"
 
 // Explained adds to the finding of a silent node what a connection attempt to
 // its machine has shown: the cause, and what happens to its apps. Other
-// findings are returned unchanged.
+// findings, and those that a hung disk explains, are returned unchanged.
 func (f Finding) Explained(s sched.ProbeResult) Finding {
-	if f.Code != SilentNode {
+	if f.Code != SilentNode || f.hung && s != sched.HostUnreachable {
 		return f
 	}
 	name := f.Subject
 	switch s {
 	case sched.ProcessUnresponsive:
 		f.What = name + " does not answer in time, though its machine responds"
-		f.Why = "its processors are overloaded, or the service hangs; its apps continue, and new instances start on other nodes"
-		f.Fix = "see which processes use the processors there: top; if none does, restart the service: systemctl restart appliance"
+		f.Why = "its disk hangs, its processors are overloaded, or the service hangs; its apps continue, and new instances start on other nodes"
+		f.Fix = "on that machine, look for errors of the disk: journalctl -u appliance; dmesg; and for load: top; if there is neither, restart the service: systemctl restart appliance"
 	case sched.ProcessStopped:
 		f.What = "the service on " + name + " does not run"
 		f.Why = "its machine refuses connections; its apps continue, and move to other nodes if this lasts for minutes"

@@ -26,10 +26,11 @@ const (
 
 // Watchdogs examine the node and keep the findings. Safe for concurrent use.
 type Watchdogs struct {
-	Read  func(s *doctor.Sample, all bool) // reads the figures of the machine and the node
-	Unfit func(reason string, bad bool)
-	Leads func() bool
-	log   *slog.Logger
+	Read      func(s *doctor.Sample, all bool) // reads the figures of the machine and the node
+	Unfit     func(reason string, bad bool)
+	Leads     func() bool
+	DiskHangs func() bool // must not block
+	log       *slog.Logger
 
 	// Used only by step:
 	sample    doctor.Sample
@@ -58,7 +59,7 @@ const unfitReserve = "its disk was full and its reserve file is used up"
 
 // NewWatchdogs returns Watchdogs; Read, Unfit and Leads must be set before Run.
 func NewWatchdogs(log *slog.Logger) *Watchdogs {
-	return &Watchdogs{board: doctor.NewBoard(), log: log}
+	return &Watchdogs{board: doctor.NewBoard(), log: log, DiskHangs: func() bool { return false }}
 }
 
 // Run examines the node until ctx ends.
@@ -81,6 +82,9 @@ func (w *Watchdogs) step(now time.Time) {
 	all := now.Sub(w.readAll) >= examineAllEvery
 	if all {
 		w.readAll = now
+	}
+	if w.DiskHangs() {
+		s.Load.HungAt = now
 	}
 	w.Read(s, all)
 	if doctor.MaintainReserve(&s.Disk) {
@@ -155,6 +159,9 @@ func (w *Watchdogs) Broken() []doctor.Part {
 func (w *Watchdogs) Findings() (own, shared []doctor.Finding) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.DiskHangs() { // not by the board: the examination may hang, too, and the others must learn it before this master stops
+		own = append(own, doctor.HungDisk(w.node))
+	}
 	if since := time.Since(w.started); !w.started.IsZero() && since >= hangAfter {
 		own = append(own, doctor.Hanging(w.node, w.started, since))
 	}

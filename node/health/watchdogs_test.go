@@ -3,6 +3,7 @@ package health
 import (
 	"log/slog"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -109,4 +110,22 @@ func TestFindingsDoNotWaitForTheDisk(t *testing.T) {
 			t.Errorf("when the disk works again: %+v", own)
 		}
 	})
+}
+
+func TestHungDiskExplainsLateAnswers(t *testing.T) {
+	w, now := NewWatchdogs(slog.New(slog.DiscardHandler)), time.Now()
+	w.Unfit, w.Leads = func(string, bool) {}, func() bool { return false }
+	for _, c := range []struct {
+		after time.Duration
+		hangs bool
+		cpu   float64
+		want  string
+	}{{0, true, 0.5, "disk"}, {time.Second, true, 0.97, "processors"}, {9 * time.Second, false, 0.5, "disk"}, {time.Minute, false, 0.5, "processors"}} {
+		w.DiskHangs = func() bool { return c.hangs }
+		w.Read = func(s *doctor.Sample, _ bool) { s.Node, s.Load.CPU, s.Load.Late = "mm1", c.cpu, 4*time.Second }
+		w.step(now.Add(c.after))
+		if own, _ := w.Findings(); (own[0].Code == doctor.DiskHangs) != c.hangs || !strings.Contains(own[len(own)-1].What, c.want) {
+			t.Errorf("%+v: %+v", c, own)
+		}
+	}
 }
