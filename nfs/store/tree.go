@@ -153,11 +153,14 @@ func (v *Tree) checkCreate(r *Record) (settled uint64, err error) {
 }
 
 // fileLimit is called with mu held.
-func (v *Tree) fileLimit() uint64 {
-	if v.maxBytes == 0 {
+func (v *Tree) fileLimit() uint64 { return FileLimit(v.maxBytes) }
+
+// FileLimit returns how many files a volume may have with a quota in bytes; 0 means none.
+func FileLimit(quota uint64) uint64 {
+	if quota == 0 {
 		return maxFiles
 	}
-	return min(maxFiles, max(minFiles, v.maxBytes/bytesPerFile))
+	return min(maxFiles, max(minFiles, quota/bytesPerFile))
 }
 
 // roomForName is room for one more file or hard link. A client that has the volume for itself has checked the limit.

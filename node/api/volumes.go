@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"appliance/nfs/store"
 	"appliance/node/shell"
 	"appliance/raft/command"
 	"appliance/raft/model"
@@ -206,7 +207,7 @@ func (s *Server) resizeVolume(ctx context.Context, in *ResizeVolume) (any, error
 
 // excess says what a volume has beyond a new limit, if anything.
 func excess(in *ResizeVolume, s model.VolumeStatus) string {
-	maxFiles := max(1024, in.MaxBytes/(8<<10)) // as in nfs/store; s may still have the old limit
+	maxFiles := store.FileLimit(in.MaxBytes) // s may still have the old limit
 	switch {
 	case s.UsedBytes != nil && *s.UsedBytes > in.MaxBytes:
 		return fmt.Sprintf("%s already uses %d MiB, more than this limit: it cannot grow until files are deleted", in.Name, (*s.UsedBytes+1<<20-1)>>20)

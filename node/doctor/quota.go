@@ -4,15 +4,12 @@ import (
 	"cmp"
 	"fmt"
 
+	"appliance/nfs/store"
 	"appliance/raft/model"
 )
 
-const (
-	// quotaWarn is the share of a limit from which a volume is almost full.
-	quotaWarn = 0.9
-	// mostFiles is how many files a shared volume can have, whatever its size.
-	mostFiles = 1 << 24
-)
+// quotaWarn is the share of a limit from which a volume is almost full.
+const quotaWarn = 0.9
 
 // Quota is how much of its limits a volume uses. A limit is 0 if there is none, or if the use is not known.
 type Quota struct {
@@ -61,7 +58,7 @@ func checkQuotas(s *Sample, _ Previous) []Finding {
 		fix := fmt.Sprintf("raise both limits: appliance volumes resize %s SIZE", q.Name)
 		if q.Local {
 			fix = "raise its size in the app file and deploy that"
-		} else if reaches(q.Files, mostFiles, quotaWarn) {
+		} else if reaches(q.Files, store.FileLimit(0), quotaWarn) {
 			fix = "move some to another volume: no size allows more files"
 		}
 		out = append(out, Finding{Code: VolumeFull, Severity: Warning, Subject: q.Name, What: "volume " + q.Name + " is " + state + ": " + figures,

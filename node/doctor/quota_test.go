@@ -22,7 +22,7 @@ func TestVolumeAtALimit(t *testing.T) {
 		{shared, status{UsedBytes: new(uint64(100*mib - 5000))}, "full: 100 MiB of 100 MiB", "volumes resize v"},
 		{shared, status{Files: 91, MaxFiles: 100}, "almost full: 91 of 100 files", "volumes resize v"},
 		{shared, status{UsedBytes: new(uint64(91 * mib)), Files: 100, MaxFiles: 100}, "full: 100 of 100 files", "volumes resize v"},
-		{shared, status{Files: mostFiles, MaxFiles: mostFiles}, "full: 16777216 of 16777216 files", "another volume"},
+		{shared, status{Files: 1 << 24, MaxFiles: 1 << 24}, "full: 16777216 of 16777216 files", "another volume"},
 		{local, status{UsedBytes: new(uint64(100 * mib)), SizeBytes: 200 * mib}, "", ""},
 		{local, status{UsedBytes: new(uint64(200 * mib)), SizeBytes: 200 * mib}, "full: 200 MiB of 200 MiB", "app file"},
 	} {
