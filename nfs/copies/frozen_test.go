@@ -2,8 +2,10 @@ package copies
 
 import (
 	"context"
+	"io"
 	"log/slog"
 	"net"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -91,6 +93,48 @@ func TestEndOfARequestConfirmsNothing(t *testing.T) {
 	for range 20 { // it ends while the first one waits
 		if p.Confirm(ctx) == nil {
 			t.Fatal("confirmed")
+		}
+	}
+}
+
+// On a volume that is only read, a silent copy has all records. It delays one reply, and takes no other copy with it.
+func TestSilentCopyWithoutWrites(t *testing.T) {
+	c := newCluster(t)
+	c.primary = "a"
+	v, file, err := c.copies["a"].Take()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer v.Close()
+	var frozen atomic.Bool
+	unread, swallowed := net.Pipe()
+	defer swallowed.Close()
+	go io.Copy(io.Discard, swallowed)
+	p, err := Lead(Config{
+		Record: func(ctx context.Context, inSync []string) error {
+			if frozen.Load() && !slices.Equal(inSync, []string{"c"}) {
+				t.Errorf("in sync are %v", inSync)
+			}
+			return c.record("a")(ctx, inSync)
+		},
+		Dial: func(ctx context.Context, node string) (net.Conn, error) {
+			conn, err := c.dial("a")(ctx, node)
+			if node == "b" {
+				conn = freezing{conn, &frozen, unread}
+			}
+			return conn, err
+		}}, v, file, 1, nil, time.Time{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	p.Want([]string{"b", "c"})
+	c.complete(2)
+	frozen.Store(true)
+	for range 2 {
+		time.Sleep(leaseTime)
+		if err := p.Confirm(t.Context()); err != nil {
+			t.Fatal(err)
 		}
 	}
 }

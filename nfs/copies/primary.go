@@ -250,8 +250,9 @@ func (p *Primary) Confirm(ctx context.Context) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	called := time.Now() // a lease that expires later counts: the wait for a silent copy is as long as that of the others
 	leased := func(node string) bool {
-		age := time.Since(p.heard[node])
+		age := called.Sub(p.heard[node])
 		if l := p.links[node]; l != nil && age > leaseTime/2 && len(l.sent) == 0 && !l.ask {
 			l.ask = true
 			p.changed()
@@ -262,7 +263,7 @@ func (p *Primary) Confirm(ctx context.Context) error {
 		return ctx.Err()
 	}
 	defer context.AfterFunc(ctx, p.wake)()
-	err := p.await(time.Now(), leased)
+	err := p.await(called, leased)
 	return cmp.Or(err, ctx.Err())
 }
 
@@ -487,7 +488,7 @@ func (p *Primary) leave(l *link) {
 func (p *Primary) sendNew(ctx context.Context, l *link) error {
 	for {
 		p.mu.Lock()
-		for len(l.queue) == 0 && !l.gone && !l.ask && (p.counted[l.node] || l.acked < p.last.last) {
+		for len(l.queue) == 0 && !l.gone && !l.ask && (p.counted[l.node] || !p.caughtUp(l)) {
 			l.idle = true
 			p.work.Wait()
 			l.idle = false
@@ -521,13 +522,17 @@ func (p *Primary) sendNew(ctx context.Context, l *link) error {
 	}
 }
 
+// caughtUp reports whether a copy has all records, and has answered all messages: without writes, a silent one has all
+// records, too. Called with mu held.
+func (p *Primary) caughtUp(l *link) bool { return l.acked >= p.last.last && len(l.sent) == 0 }
+
 // count waits for one more copy from now on, and then has the cluster's log say that it is complete. It does
 // nothing if the copy has fallen behind again.
 func (p *Primary) count(ctx context.Context, l *link) error {
 	p.recording.Lock()
 	defer p.recording.Unlock()
 	p.mu.Lock()
-	if l.acked < p.last.last {
+	if !p.caughtUp(l) {
 		p.mu.Unlock()
 		return nil
 	}
