@@ -177,10 +177,12 @@ identity, CA and nodes. Then let the other machines join.
 
 With --volume the cluster can be in use, and nothing in it is changed: it gets a snapshot
 of that volume with the time of the backup in its name. Copy files from it with appliance
-volumes cp, or put all of it back with appliance volumes restore.
+volumes cp, or put all of it back with appliance volumes restore. Unless you name a
+backup, it comes from the newest one that has it.
 
-You must name a backup if the newest is not complete, or if the repository has those of
-several clusters. It is enough if the repository can be read.`,
+You must name a backup if the newest is not complete (with --volume: if that volume is
+damaged in it), or if the repository has those of several clusters. It is enough if the
+repository can be read.`,
 		Example: "  appliance init\n  appliance backup restore /mnt/backup\n  appliance backup restore /mnt/backup --volume uploads"}
 	request := a.backupFlags(cmd, false)
 	volume := cmd.Flags().String("volume", "", "restore only this volume, as a snapshot beside it")

@@ -137,6 +137,11 @@ func lastComplete(all []restic.Snapshot, intact ...string) int {
 	})
 }
 
+// lastIntact returns the index of the newest backup in which a part is neither missing nor damaged, or -1.
+func lastIntact(all []restic.Snapshot, part string) int {
+	return newest(all, func(b Backup) bool { return !slices.Contains(b.flawed(), part) })
+}
+
 // newest returns the index of the newest backup that fits, or -1.
 func newest(all []restic.Snapshot, fits func(Backup) bool) int {
 	for i, s := range slices.Backward(all) {
@@ -303,7 +308,7 @@ func obsolete(all []restic.Snapshot, keep int) (old []restic.Snapshot) {
 		}
 	}
 	for _, part := range describe(all[len(all)-1]).flawed() {
-		needed = append(needed, newest(all, func(b Backup) bool { return !slices.Contains(b.flawed(), part) }))
+		needed = append(needed, lastIntact(all, part))
 	}
 	for i, b := range all[:len(all)-keep] {
 		if !slices.Contains(needed, i) {

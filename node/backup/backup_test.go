@@ -291,6 +291,29 @@ func TestRestoreOneVolume(t *testing.T) {
 	}
 }
 
+func TestVolumeComesFromTheNewestBackupThatHasIt(t *testing.T) {
+	at, m := Place{Repository: t.TempDir(), Password: "correct horse"}, newMaster(t, "m")
+	for _, name := range []string{"shop", "away", "removed"} {
+		m.volume(t, name, name)
+	}
+	first := m.create(t, at, 0)
+	m.Must(&command.DeleteVolume{Name: "removed"}, &command.DeleteVolume{Name: "away"}, &command.PutVolume{Volume: model.Volume{Name: "away", Primary: "gone"}})
+	last := m.create(t, at, 0)
+	if _, err := m.RestoreVolume(t.Context(), at, last, "away", quiet); model.CodeOf(err) != model.CodeNotFound {
+		t.Errorf("from a named backup without it: %v", err)
+	}
+	for name, want := range map[string]string{"shop": last, "away": first, "removed": first} {
+		said := ""
+		out, err := m.RestoreVolume(t.Context(), at, "", name, func(s string) { said += s })
+		if err != nil || out.ID != want || m.content(t, out.Volumes[0]) != name {
+			t.Errorf("%s: %+v %v", name, out, err)
+		}
+		if strings.Contains(said, "later ones do not") != (want == first) || strings.Contains(said, "lacks volumes/away") != (want == last) {
+			t.Errorf("%s: it says %q", name, said)
+		}
+	}
+}
+
 // unanswered carries commands out, but the answer to the last one of a restore is lost.
 type unanswered struct{ command.Proposer }
 
@@ -333,10 +356,6 @@ func TestBackupWithoutAPart(t *testing.T) {
 	_, err = next.Restore(t.Context(), at, "", quiet)
 	if model.CodeOf(err) != model.CodeConflict || !strings.Contains(err.Error(), "volumes/away") || !strings.Contains(err.Error(), complete) {
 		t.Fatalf("without an id: %v", err)
-	}
-	_, err = m.RestoreVolume(t.Context(), at, "", "shop", quiet)
-	if err == nil || !strings.Contains(err.Error(), complete+" --volume shop") || !strings.Contains(err.Error(), made.ID+" --volume shop") {
-		t.Errorf("the advice is not for one volume: %v", err)
 	}
 	out, err := next.Restore(t.Context(), at, made.ID, quiet)
 	if err != nil || !slices.Equal(out.Empty, []string{"away"}) || next.content(t, "shop") != "text" || next.content(t, "away") != "" {
@@ -553,6 +572,10 @@ func TestDamagedBackupsReplaceNoIntactOne(t *testing.T) {
 	}
 	if _, err := next.Restore(t.Context(), at, "", quiet); model.CodeOf(err) != model.CodeConflict || !strings.Contains(err.Error(), intact) {
 		t.Fatalf("without an id: %v", err)
+	}
+	_, err := m.RestoreVolume(t.Context(), at, "", "wiki", quiet)
+	if err == nil || !strings.Contains(err.Error(), wiki+" --volume wiki") || !strings.Contains(err.Error(), last+" --volume wiki") {
+		t.Errorf("the advice is not for one volume: %v", err)
 	}
 	if out, err := next.Restore(t.Context(), at, wiki, quiet); err != nil || !slices.Equal(out.Damaged, []string{"volumes/shop"}) || next.content(t, "wiki") != "text" {
 		t.Errorf("%+v %v", out, err)

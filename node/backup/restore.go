@@ -38,20 +38,20 @@ func (s *Service) Restore(ctx context.Context, p Place, id string, report func(s
 }
 
 // RestoreVolume adds one volume of a backup to this cluster, as a snapshot with the time of the backup in its name.
-// Nothing that the cluster has is changed. The id is that of Restore.
+// Nothing that the cluster has is changed. Without an id it takes the newest backup that has the volume.
 func (s *Service) RestoreVolume(ctx context.Context, p Place, id, volume string, report func(string)) (Restored, error) {
-	return s.read(ctx, p, id, " --volume "+volume, report, func(r *reader, ctx context.Context, out *Restored) error { return r.volume(ctx, volume, out) })
+	return s.read(ctx, p, id, volume, report, func(r *reader, ctx context.Context, out *Restored) error { return r.volume(ctx, volume, out) })
 }
 
-// read finds a backup, which cannot be deleted while use runs. flags end the commands that errors suggest.
-func (s *Service) read(ctx context.Context, p Place, id, flags string, report func(string), use func(*reader, context.Context, *Restored) error) (out Restored, err error) {
+// read finds a backup, which cannot be deleted while use runs. volume is empty if all of it is needed.
+func (s *Service) read(ctx context.Context, p Place, id, volume string, report func(string), use func(*reader, context.Context, *Restored) error) (out Restored, err error) {
 	repo, err := p.open(ctx)
 	if err != nil {
 		return out, err
 	}
 	defer repo.Close()
 	err = repo.Reading(ctx, func(ctx context.Context) error {
-		from, err := find(ctx, repo, p, id, flags)
+		from, err := find(ctx, repo, p, id, volume, report)
 		if err != nil {
 			return err
 		}
@@ -70,12 +70,11 @@ func (s *Service) read(ctx context.Context, p Place, id, flags string, report fu
 }
 
 // find returns the backup whose id begins with id, or the newest.
-func find(ctx context.Context, repo *restic.Repository, p Place, id, flags string) (restic.Snapshot, error) {
+func find(ctx context.Context, repo *restic.Repository, p Place, id, volume string, report func(string)) (restic.Snapshot, error) {
 	all, damage := backups(ctx, repo)
 	if damage != nil && (id == "" || !errors.Is(damage, restic.ErrDamaged)) { // the damaged one may be the newest
 		return restic.Snapshot{}, damage
 	}
-	var err error
 	all = slices.DeleteFunc(all, func(s restic.Snapshot) bool { return !strings.HasPrefix(s.ID.String(), id) })
 	switch {
 	case len(all) == 0 && damage != nil:
@@ -84,14 +83,46 @@ func find(ctx context.Context, repo *restic.Repository, p Place, id, flags strin
 		return restic.Snapshot{}, model.Errorf(model.CodeNotFound, "there is no such backup in %s", p.Repository).Try("list them: appliance backup list %s", p.Repository)
 	case len(all) > 1 && id != "":
 		return restic.Snapshot{}, model.Errorf(model.CodeInvalid, "%d backups begin with %s", len(all), id).Try("give more of the id")
-	case id == "":
-		err = checkNewest(all, p, flags)
+	case id != "":
+		return all[0], nil
+	case volume != "":
+		return newestWith(ctx, repo, all, p, volume, report)
 	}
-	return all[len(all)-1], err
+	last := all[len(all)-1]
+	return last, cmp.Or(checkOneCluster(all, p, ""), checkComplete(all, lastComplete(all, describe(last).Damaged...), p, ""))
 }
 
-// checkNewest returns an error if the user may not want the newest backup. A cluster can be filled only once.
-func checkNewest(all []restic.Snapshot, p Place, flags string) error {
+// newestWith returns the newest backup that has a volume, whatever else it lacks. If none has, it returns the newest.
+func newestWith(ctx context.Context, repo *restic.Repository, all []restic.Snapshot, p Place, volume string, report func(string)) (restic.Snapshot, error) {
+	part, flags := volumeDir+volume, " --volume "+volume
+	if err := checkOneCluster(all, p, flags); err != nil {
+		return restic.Snapshot{}, err
+	}
+	for i, s := range slices.Backward(all) {
+		files, err := repo.Files(ctx, s)
+		if err != nil {
+			return s, err
+		}
+		if _, ok := files[part+volumeExt]; !ok {
+			continue
+		}
+		b := describe(s)
+		if i < len(all)-1 {
+			report(fmt.Sprintf("backup %s is the newest that has volume %s; later ones do not", b.ID, volume))
+		}
+		if slices.Contains(b.Damaged, part) {
+			return s, checkComplete(all[:i+1], lastIntact(all[:i], part), p, flags)
+		}
+		if b.Flaws() != "" { // it may be the command that prepares this volume
+			report(fmt.Sprintf("backup %s has volume %s, but %s", b.ID, volume, b.Flaws()))
+		}
+		return s, nil
+	}
+	return all[len(all)-1], nil
+}
+
+// checkOneCluster returns an error if the newest backup may be of the wrong cluster. flags end the command that it suggests.
+func checkOneCluster(all []restic.Snapshot, p Place, flags string) error {
 	newest := map[string]string{} // by id of the cluster
 	for _, s := range all {
 		b := describe(s)
@@ -102,13 +133,18 @@ func checkNewest(all []restic.Snapshot, p Place, flags string) error {
 			Because("their newest are: %s", strings.Join(slices.Sorted(maps.Values(newest)), "; ")).
 			Try("name one: appliance backup restore %s BACKUP%s; nothing was changed", p.Repository, flags)
 	}
+	return nil
+}
+
+// checkComplete returns an error if the newest backup has flaws. It suggests the one with the index better, unless that is -1.
+func checkComplete(all []restic.Snapshot, better int, p Place, flags string) error {
 	last := describe(all[len(all)-1])
 	if last.Flaws() == "" {
 		return nil
 	}
 	fix := fmt.Sprintf("to do without these parts: appliance backup restore %s %s%s", p.Repository, last.ID, flags)
-	if i := lastComplete(all, last.Damaged...); i >= 0 {
-		b := describe(all[i])
+	if better >= 0 {
+		b := describe(all[better])
 		fix = fmt.Sprintf("restore the one of %s (%s): appliance backup restore %s %s%s; %s", b.Time.Local().Format(time.DateTime), cmp.Or(b.Flaws(), "it is complete"), p.Repository, b.ID, flags, fix)
 	}
 	return model.Errorf(model.CodeConflict, "the newest backup is not complete").Because("%s", last.Flaws()).Try("%s; nothing was changed", fix)
