@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net/http"
 	"sync"
+	"time"
 
 	"appliance/node/backup"
 	"appliance/raft/command"
@@ -41,13 +42,21 @@ func (s *Server) expectBackups(ctx context.Context, in *BackupSchedule) (any, er
 	if in.Every < 0 {
 		return nil, model.Errorf(model.CodeInvalid, "%s is no time between backups", in.Every)
 	}
+	if err := s.Cluster.Sync(ctx); err != nil {
+		return nil, err
+	}
 	var was BackupSchedule
+	var failed string
 	for c := range state.Clusters.All(s.Store.Snapshot()) {
 		if was.Every = c.BackupEvery; c.Protocol() < command.LevelBackupSchedule {
 			return was, nil // during an upgrade; the doctor expects one a week
 		}
+		failed = c.BackupFailed
 	}
 	_, err := command.Do(ctx, s.Proposer, &command.ExpectBackups{Every: in.Every})
+	if err == nil && in.Every > 0 && failed != "" { // ExpectBackups forgets it, but it is of the schedule's first backup
+		_, err = command.Do(ctx, s.Proposer, &command.RecordBackup{At: time.Now().UTC(), Where: "its new schedule", Failed: failed})
+	}
 	return was, err
 }
 

@@ -15,22 +15,23 @@ import (
 
 func TestBackupSchedule(t *testing.T) {
 	h := newFixture(t)
-	change := func(body string, was, now time.Duration) {
+	change := func(body string, was, now time.Duration, failed string) {
 		t.Helper()
 		var out api.BackupSchedule
 		resp := h.call(t, http.MethodPost, "/backups/schedule", body, &out)
 		c := slices.Collect(state.Clusters.All(h.Store.Snapshot()))[0]
-		if resp.StatusCode != http.StatusOK || out.Every != model.Duration(was) || c.BackupEvery != model.Duration(now) || c.BackupFailed != "" {
+		if resp.StatusCode != http.StatusOK || out.Every != model.Duration(was) || c.BackupEvery != model.Duration(now) || c.BackupFailed != failed {
 			t.Errorf("%s: status %d, it was %s and is %s, failed: %q", body, resp.StatusCode, out.Every, c.BackupEvery, c.BackupFailed)
 		}
 	}
-	change(`{"every": "1h"}`, 0, 0) // during an upgrade
+	change(`{"every": "1h"}`, 0, 0, "") // during an upgrade
 	raise := &command.RaiseLevel{Level: command.Speaks, At: commandtest.Start}
 	for n := range state.Nodes.All(h.Store.Snapshot()) {
 		raise.Nodes = append(raise.Nodes, command.NodeLevel{Node: n.ID, Level: command.Speaks})
 	}
 	h.Must(raise)
-	change(`{"every": "1h"}`, 0, time.Hour)
-	h.Must(&command.RecordBackup{At: commandtest.Start, Where: "/mnt/backup", Failed: "the disk is full"})
-	change(`{"every": 0}`, time.Hour, 0)
+	change(`{"every": "1h"}`, 0, time.Hour, "")
+	h.Must(&command.RecordBackup{At: commandtest.Start, Where: "/mnt/backup", Failed: "it lacks volumes/shop"})
+	change(`{"every": "1h"}`, time.Hour, time.Hour, "it lacks volumes/shop")
+	change(`{"every": 0}`, time.Hour, 0, "")
 }

@@ -182,9 +182,9 @@ func (s *Service) Create(ctx context.Context, p Place, keep int, report func(str
 	switch err = p.explain(err); {
 	case ctx.Err() != nil: // the user has interrupted it
 	case err != nil:
-		s.failed(ctx, p, err.Error())
+		s.failed(ctx, p, b, err.Error())
 	case b.Flaws() != "":
-		s.failed(ctx, p, b.Flaws())
+		s.failed(ctx, p, b, "the last one is not complete: "+b.Flaws())
 	}
 	return b, err
 }
@@ -255,10 +255,10 @@ func (p Place) storedBut(b Backup, what string, why error) error {
 	return out
 }
 
-// failed records a failure for the doctor. Before the first backup the user is present, and may only have mistyped.
-func (s *Service) failed(ctx context.Context, p Place, why string) {
+// failed records a failure for the doctor. Until a first backup is stored the user is present, and may only have mistyped.
+func (s *Service) failed(ctx context.Context, p Place, b Backup, why string) {
 	for c := range state.Clusters.All(s.Store.Snapshot()) {
-		if !c.BackedUp.IsZero() {
+		if b.ID != "" || c.BackupFailed != "" || !c.BackedUp.IsZero() {
 			s.record(ctx, &command.RecordBackup{At: time.Now().UTC(), Where: p.Repository, Failed: fmt.Sprintf("%.500s", why)})
 		}
 	}

@@ -735,7 +735,13 @@ func TestFailuresAreRecorded(t *testing.T) {
 	try(gone, "/not/mounted does not exist")
 	try(at, "")
 	m.Must(&command.PutVolume{Volume: model.Volume{Name: "away", Primary: "gone"}})
-	try(at, "it lacks volumes/away")
+	const lacks = "the last one is not complete: it lacks volumes/away"
+	try(at, lacks)
+
+	m = newMaster(t, "new")
+	m.Must(&command.PutVolume{Volume: model.Volume{Name: "away", Primary: "gone"}})
+	try(at, lacks)
+	try(gone, "/not/mounted does not exist")
 }
 
 // cutOff loses the connection to the master of a volume.
