@@ -320,7 +320,10 @@ func (a *app) leaveCmd() *cobra.Command {
 			if err := a.stopService(cmd.Context()); err != nil {
 				return err
 			}
-			return a.node.Leave(config.DefaultData, config.DefaultRun)
+			if err := a.node.Leave(config.DefaultData, config.DefaultRun); err != nil {
+				return err
+			}
+			return a.leaveSchedule()
 		},
 	}
 	cmd.Flags().StringVar(&risk, "accept-risk", "", "lose-local-data or lose-volumes")

@@ -63,7 +63,10 @@ func (a *app) backupScheduleCmd() *cobra.Command {
 one master, which then has a timer of systemd: systemctl list-timers appliance-backup.
 It keeps the password and the credentials of S3 in /etc/appliance, for root only. The
 first backup is made at once. If a later one fails or is overdue, appliance doctor says
-so; their output is in journalctl -u appliance-backup.`,
+so; their output is in journalctl -u appliance-backup.
+
+Each begins up to 5 minutes after its time. No other master takes over: if this one is
+lost or leaves, run the command on another.`,
 		Example: "  appliance backup schedule /mnt/backup\n  appliance backup schedule /mnt/backup --at hourly --keep 48\n  appliance backup schedule --off"}
 	cmd.Flags().StringVar(&at, "at", "03:00", "when: a time of day, hourly, weekly, or another one that systemd.time(7) knows")
 	cmd.Flags().IntVar(&keep, "keep", 30, "how many backups to keep; 0 keeps all")
@@ -192,11 +195,10 @@ func (a *app) expectBackups(cmd *cobra.Command, every time.Duration) (time.Durat
 
 // endSchedule also works on a machine without the timer: the master that had it may be gone.
 func (a *app) endSchedule(cmd *cobra.Command) error {
-	_, err := os.Stat(unitPath(".timer"))
-	here := !errors.Is(err, fs.ErrNotExist)
+	here := hasTimer()
 	done := "the doctor expects no more scheduled backups; if another master has the timer, run this there, too"
 	if here {
-		if err := removeTimer(); err != nil {
+		if err := removeTimer(backupSecret, backupEnv); err != nil {
 			return err
 		}
 		done = "no more backups are made; those that exist stay"
@@ -211,11 +213,31 @@ func (a *app) endSchedule(cmd *cobra.Command) error {
 	return a.show(struct{}{}, func(p *ui.Printer) { p.Line("%s", done) })
 }
 
-func removeTimer() error {
+// leaveSchedule ends the backups of a machine that has left. Its password stays: it may be the only key to all that is left
+// of the cluster. The doctor still expects backups.
+func (a *app) leaveSchedule() error {
+	if !hasTimer() {
+		return nil
+	}
+	fmt.Fprintf(a.errOut, "note: this machine makes no more backups; run appliance backup schedule on another master. If you have their password and credentials elsewhere, delete %s and %s\n", backupSecret, backupEnv)
+	return removeTimer()
+}
+
+func hasTimer() bool {
+	_, err := os.Stat(unitPath(".timer"))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// removeTimer removes the units, and more files.
+func removeTimer(more ...string) error {
 	if err := systemctl([]string{"disable", "--now", backupUnit + ".timer"}); err != nil && hasSystemd() {
 		return err
 	}
-	if err := errors.Join(os.Remove(unitPath(".timer")), os.Remove(unitPath(".service")), os.Remove(backupSecret), os.RemoveAll(backupEnv)); err != nil || !hasSystemd() {
+	var err error
+	for _, file := range append(more, unitPath(".timer"), unitPath(".service")) {
+		err = errors.Join(err, os.RemoveAll(file))
+	}
+	if err != nil || !hasSystemd() {
 		return err
 	}
 	return systemctl([]string{"daemon-reload"})

@@ -76,7 +76,7 @@ func (t *test) firstMaster(ctx context.Context, g *guest) error {
 		{"systemctl is-active appliance-backup.timer && systemctl list-timers --no-pager appliance-backup.timer | grep appliance-backup.service", "its timer is active"},
 		{"systemctl start appliance-backup.service && appliance backup list /var/backup --password-file /root/password --json | grep -c '\"id\"' | grep -x 2", "its service has made the second backup"},
 		{"appliance backup schedule --off && ! systemctl cat appliance-backup.timer 2>/dev/null", "and is gone after --off"},
-		{"appliance leave --accept-risk=lose-local-data && ! systemctl is-active appliance", "the machine has left"},
+		{"appliance backup schedule /var/backup --password-file /root/password && appliance leave --accept-risk=lose-local-data && ! systemctl is-active appliance appliance-backup.timer", "the machine has left"},
 	} {
 		if _, err := g.run(ctx, step.command); err != nil {
 			return fmt.Errorf("%s: not so: %s: %w", g.name, step.what, err)
