@@ -51,7 +51,7 @@ type Service struct {
 	Watchdogs *health.Watchdogs
 	Client    *http.Client // to other nodes
 
-	hung []string // ids of the nodes whose last report was a hung disk; used only by Sample
+	hung sync.Map // id of a node whose last report was a hung disk -> when the first such report was seen
 }
 
 // ServeHTTP answers other nodes with the findings of this one.

@@ -80,7 +80,8 @@ func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 		if m.Status == model.NodeLeft {
 			continue
 		}
-		member := doctor.Member{Name: m.Name, Version: m.Version, Alive: c.Members.Answers(m.ID), Down: m.Status == model.NodeDown, Hung: slices.Contains(c.hung, m.ID)}
+		member := doctor.Member{Name: m.Name, Version: m.Version, Alive: c.Members.Answers(m.ID), Down: m.Status == model.NodeDown}
+		_, member.Hung = c.hung.Load(m.ID)
 		if m.ID != c.ID && !m.StartedAt.IsZero() {
 			_, member.Since = c.Gossip.Alive(m.ID)
 		}
@@ -107,11 +108,22 @@ func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 // noteHung keeps the report of a hung disk until its node sends another: the row of a master that has stopped expires.
 func (c *Service) noteHung(rows []gossip.Row) {
 	for _, row := range rows {
-		c.hung = slices.DeleteFunc(c.hung, func(id string) bool { return id == row.From })
 		if slices.Contains(row.Alerts, gossip.Alert{Code: uint16(doctor.DiskHangs), Error: true}) {
-			c.hung = append(c.hung, row.From)
+			c.hung.LoadOrStore(row.From, time.Now())
+		} else {
+			c.hung.Delete(row.From)
 		}
 	}
+}
+
+// hungTime is longer than the time between two samples, so that a short stall of a disk does not count.
+const hungTime = 1500 * time.Millisecond
+
+// Hung reports whether a master keeps reporting that the disk of its log hangs. It still answers for a few seconds, but can
+// change nothing in the cluster's state. Safe for concurrent use.
+func (c *Service) Hung(id string) bool {
+	since, ok := c.hung.Load(id)
+	return ok && time.Since(since.(time.Time)) >= hungTime
 }
 
 // present returns a node that has not left, or nil.

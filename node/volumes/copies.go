@@ -139,7 +139,7 @@ func (v *Service) replace(ctx context.Context, vol *model.Volume, why string) er
 	found := make(chan func(), len(vol.InSync))
 	asked := 0
 	for _, id := range vol.InSync {
-		if id == vol.Primary || !v.Alive(id) {
+		if id == vol.Primary || !v.Alive(id) || v.Lost(id) {
 			continue
 		}
 		asked++

@@ -64,7 +64,7 @@ type Config struct {
 	Proposer command.Proposer
 	Dialer   *wire.Dialer
 	Alive    func(node string) bool
-	Lost     func(node string) bool      // has not answered for so long that others take its place
+	Lost     func(node string) bool      // it or its disk has not answered for so long that others take its place
 	Leader   func() string               // node id
 	Holder   func() string               // node id of the VIP's holder
 	Sync     func(context.Context) error // returns when the local state is current
