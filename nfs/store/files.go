@@ -210,6 +210,9 @@ func createFile(p string) (*os.File, error) {
 
 // write writes data; oldSize is the inode's size before the write was logged.
 func (fs *files) write(ino Ino, f *file, oldSize, off uint64, data []byte) error {
+	if off <= oldSize { // what it overwrites need not be cut off: in a replay, ext4 would flush each file that was emptied
+		oldSize = max(oldSize, off+uint64(len(data)))
+	}
 	h, err := fs.handle(ino, f, oldSize, true)
 	if err != nil {
 		return err

@@ -1,7 +1,10 @@
 package store
 
 import (
+	"bytes"
+	"errors"
 	"io"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -31,6 +34,9 @@ func manyFiles(t testing.TB, v *Volume, n int) (inos []Ino) {
 func BenchmarkSmallFiles(b *testing.B) {
 	for name, do := range map[string]func(v *Volume, to string) error{
 		"checkpoint": func(v *Volume, _ string) error { return v.Checkpoint() },
+		"replay": func(v *Volume, _ string) error {
+			return errors.Join(v.CloseWithin(0), open(b, v.dir, Options{}).CloseWithin(0))
+		},
 		"copy": func(v *Volume, to string) error {
 			if err := v.Backup(func(name string, _ int64, r io.Reader) error { return RestorePart(to, name, r) }); err != nil {
 				return err
@@ -105,6 +111,37 @@ func TestCloseDuringACheckpoint(t *testing.T) {
 			t.Errorf("hurry %v: a checkpoint follows without another write: %v", hurry, due)
 		}
 		crash(v)
+	}
+}
+
+func TestInterruptedCheckpointsAgainstModel(t *testing.T) {
+	v, r := open(t, t.TempDir(), Options{}), rand.New(rand.NewPCG(1, 2))
+	defer func() { v.Close() }()
+	inos, model := manyFiles(t, v, 2*maxSyncs), map[Ino][]byte{}
+	for _, ino := range inos {
+		model[ino] = content(t, v, ino)
+	}
+	for round := range 30 {
+		for range 40 {
+			ino, off, data := inos[r.IntN(len(inos))], r.IntN(3)*r.IntN(2*sumBlock), bytes.Repeat([]byte{byte(round)}, 1+r.IntN(2*sumBlock))
+			model[ino] = append(model[ino], make([]byte, max(0, off+len(data)-len(model[ino])))...)
+			if r.IntN(5) == 0 {
+				resize(t, v, ino, uint64(off))
+				model[ino] = model[ino][:off]
+			} else {
+				put(t, v, ino, uint64(off), data)
+				copy(model[ino][off:], data)
+			}
+		}
+		if err := v.CloseWithin(time.Duration(r.IntN(3)*r.IntN(10)) * time.Millisecond); err != nil {
+			t.Fatal(err)
+		}
+		v = open(t, v.dir, Options{})
+		for ino, want := range model {
+			if !bytes.Equal(content(t, v, ino), want) {
+				t.Fatalf("round %d: file %d differs", round, ino)
+			}
+		}
 	}
 }
 
