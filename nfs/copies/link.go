@@ -162,7 +162,7 @@ func (p *Primary) readAnswer(l *link) error {
 		l.end()
 	}
 	p.change.Broadcast()
-	if l.gone || !p.counted[l.node] { // other answers give sendNew nothing to do
+	if l.gone || !p.counted[l.node] { // other answers give sendNew and keepCounted nothing to do
 		p.work.Broadcast()
 	}
 	return err

@@ -64,7 +64,7 @@ type Primary struct {
 
 	mu       sync.Mutex
 	change   sync.Cond // for await
-	work     sync.Cond // for sendNew
+	work     sync.Cond // for sendNew and keepCounted
 	links    map[string]*link
 	counted  map[string]bool               // copies without which nothing is acknowledged
 	recorded []string                      // those of them that the cluster's log certainly calls complete
@@ -425,7 +425,10 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 			return errors.New("the log was just deleted")
 		}
 		p.Log.Info("making a new copy of a volume", "node", node)
-		if err := sendAll(c, node, v, file, p.Compare != nil && p.Compare()); err != nil {
+		if err = sendAll(c, node, v, file, p.Compare != nil && p.Compare()); err == nil {
+			err = p.readAnswer(l) // it reads no records before it has synced all files; nobody else has the link yet
+		}
+		if err != nil {
 			hold.Release()
 			return err
 		}
@@ -449,13 +452,16 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 			break
 		}
 	}
+	var counting sync.WaitGroup
+	defer counting.Wait()
 	from := p.join(l)
 	defer p.leave(l)
 	if err := v.ReadLog(at, from, send); err != nil {
 		return err
 	}
 	hold.Release()
-	return p.sendNew(ctx, l)
+	counting.Go(func() { p.keepCounted(ctx, l) })
+	return p.sendNew(l)
 }
 
 // complete returns the LSN up to which all records are in the log's files.
@@ -484,11 +490,11 @@ func (p *Primary) leave(l *link) {
 	p.changed()
 }
 
-// sendNew sends the queue of a link. When the copy has all of it, it begins to count.
-func (p *Primary) sendNew(ctx context.Context, l *link) error {
+// sendNew sends the queue of a link.
+func (p *Primary) sendNew(l *link) error {
 	for {
 		p.mu.Lock()
-		for len(l.queue) == 0 && !l.gone && !l.ask && (p.counted[l.node] || !p.caughtUp(l)) {
+		for len(l.queue) == 0 && !l.gone && !l.ask {
 			l.idle = true
 			p.work.Wait()
 			l.idle = false
@@ -497,15 +503,11 @@ func (p *Primary) sendNew(ctx context.Context, l *link) error {
 			p.mu.Unlock()
 			return errors.New("the connection has ended, or is too slow")
 		}
-		queue, ask := l.queue, l.ask
+		queue := l.queue
 		l.queue, l.ask = nil, false
 		p.mu.Unlock()
-		if ask && len(queue) == 0 {
+		if len(queue) == 0 {
 			if err := p.send(l, encodeRecords()); err != nil {
-				return err
-			}
-		} else if len(queue) == 0 {
-			if err := p.count(ctx, l); err != nil {
 				return err
 			}
 		}
@@ -522,9 +524,29 @@ func (p *Primary) sendNew(ctx context.Context, l *link) error {
 	}
 }
 
+// keepCounted has a copy count whenever it has caught up, until its link ends. sendNew goes on meanwhile: writes wait for
+// the copy before Record has returned.
+func (p *Primary) keepCounted(ctx context.Context, l *link) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for !l.gone {
+		if p.counted[l.node] || !p.caughtUp(l) {
+			p.work.Wait()
+			continue
+		}
+		p.mu.Unlock()
+		if err := p.count(ctx, l); err != nil { // recordAgain goes on
+			p.Log.Info("a complete copy of a volume is not recorded yet", "node", l.node, "err", err)
+		}
+		p.mu.Lock()
+	}
+}
+
 // caughtUp reports whether a copy has all records, and has answered all messages: without writes, a silent one has all
 // records, too. Called with mu held.
-func (p *Primary) caughtUp(l *link) bool { return l.acked >= p.last.last && len(l.sent) == 0 }
+func (p *Primary) caughtUp(l *link) bool {
+	return !l.gone && l.acked >= p.last.last && len(l.sent) == 0
+}
 
 // count waits for one more copy from now on, and then has the cluster's log say that it is complete. It does
 // nothing if the copy has fallen behind again.

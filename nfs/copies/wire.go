@@ -282,10 +282,10 @@ func (y *Copy) replace(made string) error {
 		y.log.Warn("a copy of a volume that is replaced was not closed properly", "dir", y.dir, "err", err)
 	}
 	old := y.beside(".old-")
-	err := errors.Join(store.FinishCopy(filepath.Join(made, "store")), os.RemoveAll(old))
-	if err == nil {
-		err = os.Rename(y.dir, old)
+	if err := errors.Join(store.FinishCopy(filepath.Join(made, "store")), durable.SyncDir(made), os.RemoveAll(old)); err != nil {
+		return err
 	}
+	err := os.Rename(y.dir, old)
 	if err == nil || errors.Is(err, os.ErrNotExist) {
 		err = os.Rename(made, y.dir)
 	}

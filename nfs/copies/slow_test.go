@@ -1,0 +1,75 @@
+package copies
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"appliance/nfs/proto"
+	"appliance/nfs/store"
+)
+
+// writer makes node a the primary. write overwrites a file, and waits until that is durable.
+func (c *cluster) writer(config Config) (p *Primary, write func(bytes int)) {
+	c.primary, config.Dial = "a", c.dial("a")
+	v, file, err := c.copies["a"].Take()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	p, err = Lead(config, v, file, 1, nil, time.Time{})
+	c.t.Cleanup(func() { p.Close(); v.Close() })
+	a, _, created := v.Create(store.Root, "f", store.Record{Kind: proto.Reg})
+	if err := errors.Join(err, created, v.Sync()); err != nil {
+		c.t.Fatal(err)
+	}
+	return p, func(bytes int) {
+		if lsn, err := v.Write(a.Ino, 0, make([]byte, bytes), true, store.Origin{}); err != nil || v.Wait(lsn) != nil {
+			c.t.Error(err, v.Err())
+		}
+	}
+}
+
+// While a new copy syncs its files, more is written than may be queued for it.
+func TestSlowEndOfANewCopy(t *testing.T) {
+	c := newCluster(t)
+	p, write := c.writer(Config{Record: c.record("a")})
+	var made atomic.Int32
+	options := c.copies["b"].o
+	written := make(chan struct{})
+	c.copies["b"].o = func(file []byte) (store.Options, error) {
+		if made.Add(1) == 1 {
+			for range 3 * maxQueued >> 20 {
+				write(1 << 20)
+			}
+			close(written)
+		}
+		return options(file)
+	}
+	p.Want([]string{"b"})
+	<-written
+	if c.complete(1); made.Load() > 1 {
+		t.Errorf("it was made %d times", made.Load())
+	}
+}
+
+// A copy counts before the cluster's log says so, which may take long. It must get the records of that time.
+func TestWritesGoOnWhileACopyIsRecorded(t *testing.T) {
+	c := newCluster(t)
+	began, written := make(chan struct{}, 8), make(chan struct{})
+	p, write := c.writer(Config{Late: time.Minute, Record: func(context.Context, []string) error {
+		began <- struct{}{}
+		select {
+		case <-written:
+		case <-time.After(10 * time.Second):
+			t.Error("a write waits for Record")
+		}
+		return nil
+	}})
+	p.Want([]string{"b"})
+	<-began
+	write(1)
+	write(besideSize)
+	close(written)
+}
