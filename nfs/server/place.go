@@ -201,24 +201,24 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 }
 
 // Position returns the end of the log of this node's copy. For a short time after that the copy does not change. It fails
-// if the disk hangs, or has not answered when ctx ends; one goroutine for each volume goes on waiting then.
+// if the disk could not serve the volume, or has not answered when ctx ends; one goroutine for each volume goes on waiting then.
 func (s *Server) Position(ctx context.Context, name string) (store.Position, error) {
 	if !volumeName.MatchString(name) {
 		return store.Position{}, badName(name)
 	}
-	if err := hung(s.probeTakes()); err != nil {
+	if err := s.unfit(); err != nil {
 		return store.Position{}, err
 	}
+	p := s.silence(name, func(p *place) { p.frozen = time.Now().Add(freezeTime) })
 	select {
-	case r := <-s.positions.DoChan(name, func() (any, error) { return s.position(name) }):
+	case r := <-s.positions.DoChan(name, func() (any, error) { return s.position(name, p) }):
 		return r.Val.(store.Position), r.Err
 	case <-ctx.Done():
 		return store.Position{}, ctx.Err()
 	}
 }
 
-func (s *Server) position(name string) (store.Position, error) {
-	p := s.silence(name, func(p *place) { p.frozen = time.Now().Add(freezeTime) })
+func (s *Server) position(name string, p *place) (store.Position, error) {
 	p.use.Lock()
 	defer p.use.Unlock()
 	if _, err := s.export(name); err == nil {

@@ -1,22 +1,26 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"syscall"
 	"time"
+
+	"appliance/nfs/store"
 )
 
 const (
 	hangTime   = 4 * time.Second // how long the disk may take for a write
 	probeFile  = ".probe"
 	probeBytes = 4 << 10
+	leastSpace = 1 << 20 // bytes
 )
 
 // Probe makes a durable write to the disk, if this node has used it for volumes, and returns when that has ended. So Err knows
 // of a disk that hangs, wherever requests wait for it. Their own time would not tell: a good disk may need long to truncate
-// a large file. Errors are left to the volumes. Only one call may run at a time.
+// a large file. Only one call may run at a time.
 func (s *Server) Probe() {
 	s.mu.Lock()
 	unused := len(s.places) == 0
@@ -27,10 +31,23 @@ func (s *Server) Probe() {
 	now := time.Now()
 	s.probing.Store(&now)
 	defer s.probing.Store(nil)
-	if f, err := os.OpenFile(filepath.Join(s.dir, probeFile), os.O_CREATE|os.O_WRONLY|syscall.O_DSYNC, 0o600); err == nil {
-		_, _ = f.Write(make([]byte, probeBytes))
-		f.Close()
+	f, err := os.OpenFile(filepath.Join(s.dir, probeFile), os.O_CREATE|os.O_WRONLY|syscall.O_DSYNC, 0o600)
+	if err == nil {
+		_, err = f.Write(make([]byte, probeBytes))
+		err = errors.Join(err, f.Close())
 	}
+	if err == nil && store.Free(s.dir, leastSpace) == 0 { // the file has its block already
+		err = syscall.ENOSPC
+	}
+	s.probed.Store(&err)
+}
+
+// unfit returns why this node should get no volume to serve, as far as Probe knows. Copies without writes do not notice that.
+func (s *Server) unfit() error {
+	if last := s.probed.Load(); last != nil && *last != nil {
+		return fmt.Errorf("the disk of volumes refuses writes: %w", *last)
+	}
+	return hung(s.probeTakes())
 }
 
 // probeTakes returns for how long Probe has been running.

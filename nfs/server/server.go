@@ -92,6 +92,7 @@ type Server struct {
 
 	positions singleflight.Group        // by volume
 	probing   atomic.Pointer[time.Time] // since when the disk has not answered Probe; nil: it has
+	probed    atomic.Pointer[error]     // the last result of Probe
 }
 
 var volumeName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,127}$`)

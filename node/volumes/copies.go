@@ -132,10 +132,12 @@ func (v *Service) members(masters []*model.Node, load map[string]int, vol *model
 }
 
 // replace has another master serve a volume: of those whose copy is complete the one with the longest log,
-// so that the others need not be copied again. Without any, the volume waits for its primary.
+// so that the others need not be copied again. Those with the same log stay complete. Without any,
+// the volume waits for its primary.
 func (v *Service) replace(ctx context.Context, vol *model.Volume, why string) error {
 	snap := v.Store.Snapshot()
-	best, at := "", store.Position{}
+	var best []string
+	var at store.Position
 	found := make(chan func(), len(vol.InSync))
 	asked := 0
 	for _, id := range vol.InSync {
@@ -150,8 +152,10 @@ func (v *Service) replace(ctx context.Context, vol *model.Volume, why string) er
 					v.replaced.Store(vol.Identity(), vol.Term)
 				} else if err != nil {
 					v.Log.Warn("a master with a copy of a volume does not answer", "volume", vol.Name, "node", id, "err", err)
-				} else if best == "" || got.Epoch > at.Epoch || got.Epoch == at.Epoch && got.LSN > at.LSN {
-					best, at = id, got
+				} else if best == nil || got.Epoch > at.Epoch || got.Epoch == at.Epoch && got.LSN > at.LSN {
+					best, at = []string{id}, got
+				} else if got == at {
+					best = append(best, id)
 				}
 			}
 		}()
@@ -159,10 +163,10 @@ func (v *Service) replace(ctx context.Context, vol *model.Volume, why string) er
 	for range asked {
 		(<-found)()
 	}
-	if best == "" {
+	if best == nil {
 		return nil
 	}
-	return v.move(ctx, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: best, InSync: []string{best}, Members: vol.Members, Why: why})
+	return v.move(ctx, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: best[0], InSync: best, Members: vol.Members, Why: why})
 }
 
 // move stores a change of a volume. A conflict is no error: somebody else was faster.
@@ -294,6 +298,10 @@ func (v *Service) record(ctx context.Context, identity string, inSync []string) 
 	vol := identified(v.Store.Snapshot(), identity)
 	if vol == nil || vol.Primary != v.Node.ID {
 		return copies.ErrMoved
+	}
+	drops := slices.ContainsFunc(others(vol.InSync, v.Node.ID), func(id string) bool { return !slices.Contains(inSync, id) })
+	if drops && (v.server.Err(identity) != nil || v.Lost(v.Node.ID)) { // the search for the next primary has ended their connections
+		return errors.New("a master with a bad disk gives up no copy")
 	}
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()

@@ -45,7 +45,6 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		v := storage(t, c, "id-"+name, dir)
 		v.Node = config.Config{ID: "id-" + name, Name: name, Role: model.RoleMaster, Data: t.TempDir(), Run: t.TempDir()}
 		v.Dialer, v.Alive = wire.NewDialer(keys), func(string) bool { return true }
-		v.Lost = func(string) bool { return false }
 		busy := new(sync.Mutex)
 		v.Log = slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 			if a.Key == slog.MessageKey && a.Value.String() == "another master serves a volume now" {
@@ -182,7 +181,7 @@ func TestMasterWithABadDiskHandsItsVolumesOver(t *testing.T) {
 			t.Parallel()
 			c := commandtest.New()
 			all := masters(t, c, "mm1", "mm2")
-			volume := onBoth(t, c, "data")
+			volume := replicated(t, c, "data")
 			if err := all["mm1"].write(t, volume(), "before", []byte("acknowledged")); err != nil {
 				t.Fatal(err)
 			}

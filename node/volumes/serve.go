@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -25,17 +26,17 @@ func (v *Service) serve(ctx context.Context) error {
 	var all sync.WaitGroup
 	defer all.Wait()
 	opening := make(chan struct{}, maxAtOnce)
-	var working sync.Map // by identity
 	for ctx.Err() == nil {
 		snap := v.Store.Snapshot()
 		for vol := range served(snap) {
 			if vol.Primary != v.Node.ID {
 				continue
 			}
-			if _, has := working.LoadOrStore(vol.Identity(), true); !has {
+			w := &worker{v: v, identity: vol.Identity(), opening: opening}
+			if _, has := v.workers.LoadOrStore(w.identity, w); !has {
 				all.Go(func() {
-					defer working.Delete(vol.Identity())
-					(&worker{v: v, identity: vol.Identity(), opening: opening}).run(ctx)
+					defer v.workers.Delete(w.identity)
+					w.run(ctx)
 				})
 			}
 		}
@@ -50,22 +51,28 @@ func (v *Service) serve(ctx context.Context) error {
 type worker struct {
 	v        *Service
 	identity string
-	opening  chan struct{}        // has a value for each volume of the master that is being opened
-	fenced   map[string]time.Time // node id -> its StatusSince when it was fenced
+	opening  chan struct{}             // limits how many volumes the master opens at a time, for a while
+	fenced   map[string]time.Time      // node id -> its StatusSince when it was fenced
+	busy     atomic.Pointer[time.Time] // since when reconcile has not succeeded; nil: it has
+
+	mu      sync.Mutex // held while the volume is opened, closed or handed over
+	claimed bool       // claim has succeeded, and the volume was not opened since
 }
 
 // run returns when the volume was removed, or ctx ends.
 func (w *worker) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		snap, every := w.v.Store.Snapshot(), sweepEvery
-		if !w.reconcile(ctx, snap) {
-			every = retryEvery
+		snap, began, every := w.v.Store.Snapshot(), time.Now(), retryEvery
+		w.busy.CompareAndSwap(nil, &began)
+		if w.reconcile(ctx, snap) {
+			w.busy.Store(nil)
+			every = sweepEvery
 		}
 		if identified(snap, w.identity) == nil {
 			return
 		}
 		w.fence(snap)
-		wait, cancel := context.WithTimeout(ctx, every)
+		wait, cancel := context.WithDeadline(ctx, began.Add(every))
 		_ = snap.Wait(wait, state.Volumes.Name, state.Nodes.Name)
 		cancel()
 	}
@@ -73,37 +80,77 @@ func (w *worker) run(ctx context.Context) {
 
 // reconcile serves the volume, hands it over or gives it up, as a state says. It returns false if that must be tried again.
 func (w *worker) reconcile(ctx context.Context, snap *state.Snapshot) (done bool) {
-	v := w.v
-	v.busy.Store(w.identity, time.Now())
-	defer v.busy.Delete(w.identity)
-	vol := identified(snap, w.identity)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	v, vol := w.v, identified(snap, w.identity)
 	w.yield(vol)
-	if v.shallServe(vol) && !v.server.Serves(w.identity) {
-		w.opening <- struct{}{}
-		defer func() { <-w.opening }()
-		if !v.sync(ctx) { // an old state may say that this node is the primary, or that no copies count
-			return false
-		}
-		vol = identified(v.Store.Snapshot(), w.identity)
+	switch {
+	case !v.shallServe(vol):
+		return true
+	case !v.server.Serves(w.identity):
+		return w.open(ctx, false)
+	case vol.Next == "" || vol.Next == v.Node.ID:
+		return w.lead(ctx, vol)
 	}
+	err := v.hand(ctx, vol, "as it was asked for", vol.Next)
+	if err != nil {
+		v.Log.Warn("cannot hand a volume over", "volume", w.identity, "err", err)
+		w.open(ctx, errors.Is(err, errUnfit))
+	}
+	return err == nil
+}
+
+// open begins to serve the volume if the newest state says so; an old one may name another primary or fewer copies. With
+// stay, a move that was asked for is given up. It returns false if that must be tried again.
+func (w *worker) open(ctx context.Context, stay bool) (done bool) {
+	v := w.v
+	select {
+	case w.opening <- struct{}{}:
+		defer func() { <-w.opening }()
+	case <-time.After(watchEvery): // the others are slow
+	}
+	if !v.sync(ctx) {
+		return false
+	}
+	vol := identified(v.Store.Snapshot(), w.identity)
 	if !v.shallServe(vol) {
 		return true
 	}
-	err := v.lead(vol)
-	v.noteFailure(w.identity, err)
-	switch {
-	case err != nil:
-		v.Log.Error("cannot serve volume", "volume", w.identity, "err", err)
-		err = v.replace(ctx, vol, "its data on "+v.Node.Name+" cannot be used")
-	case vol.Next == "" || vol.Next == v.Node.ID:
-		return true
-	default:
-		if err = v.hand(ctx, vol, "as it was asked for", vol.Next); err == nil {
-			return true
-		}
-		err = v.keep(ctx, w.identity, err)
+	if err := w.claim(ctx, vol, stay); err != nil {
+		v.Log.Info("cannot begin to serve a volume yet", "volume", w.identity, "err", err)
+		return false
 	}
-	if err != nil && ctx.Err() == nil {
+	return w.lead(ctx, vol)
+}
+
+// claim raises the epoch of a volume's row. So no change can be stored any more that this node has proposed while it last
+// served the volume, maybe before a restart: that would call a copy complete for which nobody waits, or let the next primary
+// believe that this one has stopped.
+func (w *worker) claim(ctx context.Context, vol *model.Volume, stay bool) error {
+	if w.claimed || len(vol.Members) < 2 && len(vol.InSync) < 2 {
+		return nil
+	}
+	c := &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: vol.Primary, InSync: vol.InSync, Members: vol.Members}
+	if !stay {
+		c.Next = vol.Next
+	}
+	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	defer cancel()
+	_, err := command.Do(ctx, w.v.Proposer, c)
+	w.claimed = err == nil
+	return err
+}
+
+// lead reports whether Service.lead succeeds. If not, it has another master serve the volume.
+func (w *worker) lead(ctx context.Context, vol *model.Volume) bool {
+	v := w.v
+	err := v.lead(vol)
+	if v.noteFailure(w.identity, err); err == nil {
+		w.claimed = false
+		return true
+	}
+	v.Log.Error("cannot serve volume", "volume", w.identity, "err", err)
+	if err := v.replace(ctx, vol, "its data on "+v.Node.Name+" cannot be used"); err != nil && ctx.Err() == nil {
 		v.Log.Warn("no other master can serve a volume yet", "volume", w.identity, "err", err)
 	}
 	return false
@@ -196,18 +243,6 @@ func (v *Service) hand(ctx context.Context, vol *model.Volume, why string, candi
 	return unfit
 }
 
-// keep serves a volume again after hand has failed with err. A master that is unfit is not tried again.
-func (v *Service) keep(ctx context.Context, identity string, err error) error {
-	vol := identified(v.Store.Snapshot(), identity) // a copy may have become complete meanwhile
-	if vol == nil || vol.Primary != v.Node.ID {
-		return nil
-	}
-	if errors.Is(err, errUnfit) {
-		err = errors.Join(err, v.move(ctx, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: vol.Primary, InSync: vol.InSync, Members: vol.Members}))
-	}
-	return errors.Join(err, v.lead(vol))
-}
-
 // leaveTime limits Leave.
 const leaveTime = 3 * time.Second
 
@@ -217,16 +252,9 @@ func (v *Service) Leave() {
 	ctx, cancel := context.WithTimeout(context.Background(), leaveTime)
 	defer cancel()
 	v.leaving.Store(true)
-	snap := v.Store.Snapshot()
 	var all errgroup.Group
-	for _, id := range v.server.Serving() {
-		vol := identified(snap, id)
-		if vol == nil {
-			continue
-		}
-		if to := slices.DeleteFunc(others(vol.InSync, v.Node.ID), v.Lost); len(to) > 0 {
-			all.Go(func() error { return v.hand(ctx, vol, v.Node.Name+" stops", to...) })
-		}
+	for _, w := range v.workers.Range {
+		all.Go(func() error { return w.(*worker).leave(ctx) })
 	}
 	handed := make(chan error, 1)
 	go func() { handed <- all.Wait() }()
@@ -238,6 +266,20 @@ func (v *Service) Leave() {
 	if err != nil {
 		v.Log.Warn("a volume is not available until another master notices that this one has stopped", "err", err)
 	}
+}
+
+func (w *worker) leave(ctx context.Context) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	v := w.v
+	vol := identified(v.Store.Snapshot(), w.identity)
+	if vol == nil || !v.server.Serves(w.identity) {
+		return nil
+	}
+	if to := slices.DeleteFunc(others(vol.InSync, v.Node.ID), v.Lost); len(to) > 0 {
+		return v.hand(ctx, vol, v.Node.Name+" stops", to...)
+	}
+	return nil
 }
 
 // others returns the nodes without one.

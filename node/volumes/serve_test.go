@@ -32,12 +32,13 @@ func (v *Service) adopt(ctx context.Context, snap *state.Snapshot) bool {
 	return done
 }
 
-// onBoth creates a volume of mm1, and waits for its copy on mm2. It returns a function for its current row.
-func onBoth(t *testing.T, c *commandtest.Cluster, name string) (volume func() *model.Volume) {
+// replicated creates a volume of mm1, and waits for its copies on mm2 and more masters. It returns a function for its current row.
+func replicated(t *testing.T, c *commandtest.Cluster, name string, more ...string) (volume func() *model.Volume) {
 	t.Helper()
-	c.Must(&command.PutVolume{Volume: model.Volume{Name: name, ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}}})
+	members := append([]string{"id-mm1", "id-mm2"}, more...)
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: name, ID: "1", Primary: "id-mm1", InSync: members[:1], Members: members}})
 	volume = func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), name) }
-	eventually(t, "two complete copies of "+name, func() bool { return len(volume().InSync) == 2 })
+	eventually(t, "complete copies of "+name, func() bool { return len(volume().InSync) == len(members) })
 	return volume
 }
 
@@ -75,7 +76,7 @@ func TestVolumesDoNotWaitForEachOther(t *testing.T) {
 	t.Parallel()
 	c := commandtest.New()
 	all := masters(t, c, "mm1", "mm2")
-	m, closing := all["mm1"], onBoth(t, c, "closing")
+	m, closing := all["mm1"], replicated(t, c, "closing")
 	waits, end := hangAt(t, filepath.Join(m.dir, "closing@1", "store", "data", "02", "2"))
 	defer end()
 	lost := make(chan error, 1)
@@ -89,7 +90,7 @@ func TestVolumesDoNotWaitForEachOther(t *testing.T) {
 	hangAt(t, filepath.Join(m.dir, "opening@1", "volume.json"))
 	c.Must(&command.PutVolume{Volume: model.Volume{Name: "opening", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1"}}})
 
-	third := onBoth(t, c, "third")
+	third := replicated(t, c, "third")
 	moveAsAsked(t, c, third, all["mm2"])
 	moveAsAsked(t, c, third, m)
 	if err := m.write(t, third(), "f", []byte("x")); err != nil {
@@ -109,7 +110,7 @@ func TestVolumesLeaveAHungDiskWithoutAWriteToTheLog(t *testing.T) {
 	t.Parallel()
 	c := commandtest.New()
 	all := masters(t, c, "mm1", "mm2")
-	volumes := []func() *model.Volume{onBoth(t, c, "one"), onBoth(t, c, "two")}
+	volumes := []func() *model.Volume{replicated(t, c, "one"), replicated(t, c, "two")}
 	hangAt(t, filepath.Join(all["mm1"].dir, ".probe"))
 	for _, volume := range volumes {
 		eventually(t, "it moves", func() bool { vol := volume(); return vol.Primary == "id-mm2" && len(vol.InSync) == 2 })
@@ -123,7 +124,7 @@ func TestVolumesLeaveAHungDiskWithoutAWriteToTheLog(t *testing.T) {
 func TestMoveWaitsForNoCheckpoint(t *testing.T) {
 	c := commandtest.New()
 	all := masters(t, c, "mm1", "mm2")
-	m, volume := all["mm1"], onBoth(t, c, "data")
+	m, volume := all["mm1"], replicated(t, c, "data")
 	hangAt(t, filepath.Join(m.dir, "data@1", "store", "snapshot.tmp"))
 	for i, to := range []master{all["mm2"], m} {
 		if err := all[strings.TrimPrefix(volume().Primary, "id-")].write(t, volume(), strconv.Itoa(i), []byte("x")); err != nil {
@@ -133,5 +134,56 @@ func TestMoveWaitsForNoCheckpoint(t *testing.T) {
 	}
 	if s, err := m.server.Stats("data@1"); err != nil || s.Bytes != 2 {
 		t.Errorf("%+v, %v", s, err)
+	}
+}
+
+// A proposal whose result is not known may be stored much later.
+func TestProposalsEndWhenAVolumeIsOpenedAgain(t *testing.T) {
+	c := commandtest.New()
+	m := masters(t, c, "mm1", "mm2")["mm1"]
+	vol := replicated(t, c, "data")()
+	if err := m.server.Yield("data@1", false); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "it is served again", func() bool { return m.adopt(t.Context(), c.Store.Snapshot()) })
+	late := &command.MoveVolume{Name: "data", Epoch: vol.Epoch, Primary: "id-mm2", InSync: []string{"id-mm2"}, Members: vol.Members, Handed: true}
+	if _, err := command.Do(t.Context(), c, late); err == nil {
+		t.Error("two masters serve it")
+	}
+}
+
+// Without writes, a copy on a disk that refuses them counts as complete. The probe may have noticed the disk, or not yet.
+func TestIdleVolumeGoesToTheGoodCopy(t *testing.T) {
+	for _, broken := range []string{".probe", "data@1/store/epoch.tmp"} {
+		c := commandtest.New()
+		all := masters(t, c, "mm1", "mm2", "mm3")
+		bad, volume := all["mm2"], replicated(t, c, "data", "id-mm3")
+		path := filepath.Join(bad.dir, broken)
+		eventually(t, "it cannot be written", func() bool { return errors.Join(os.RemoveAll(path), os.Mkdir(path, 0o700)) == nil })
+		if broken == ".probe" {
+			eventually(t, "that is noticed", func() bool { return bad.HasCopy(t.Context(), volume(), bad.Node.ID) != nil })
+		}
+		if err := bad.replace(t.Context(), volume(), "test"); err != nil { // its own answer is the first
+			t.Fatal(err)
+		}
+		eventually(t, "the good one serves it", func() bool { return all["mm3"].server.Serves("data@1") })
+	}
+}
+
+// Asking the copies for their positions ends their connections. A request that notices it must not leave the bad disk alone
+// with the volume.
+func TestMasterWithAHungDiskGivesUpNoCopy(t *testing.T) {
+	t.Parallel()
+	c := commandtest.New()
+	m := masters(t, c, "mm1", "mm2")["mm1"]
+	m.Alive = func(string) bool { return false } // so it does not move
+	volume := replicated(t, c, "data")
+	hangAt(t, filepath.Join(m.dir, ".probe"))
+	eventually(t, "it hangs", func() bool { return m.server.Err("data@1") != nil })
+	if m.record(t.Context(), "data@1", nil) == nil || len(volume().InSync) != 2 {
+		t.Error("complete are", volume().InSync)
+	}
+	if err := m.record(t.Context(), "data@1", []string{"id-mm2", "id-mm3"}); err != nil {
+		t.Error("it cannot get another one:", err)
 	}
 }

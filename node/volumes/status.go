@@ -86,13 +86,17 @@ func (v *Service) failure(identity string) (why, fix string) {
 	return err.Error(), "see whether the disk works and has space: dmesg, df; then: systemctl restart appliance"
 }
 
-// delay is failure for a volume that is not served because it takes long to open or close it.
+// delay is failure for a volume that is not served because its worker waits.
 func (v *Service) delay(identity string) (why, fix string) {
-	since, busy := v.busy.Load(identity)
-	if !busy || time.Since(since.(time.Time)) < openTime || v.server.Serves(identity) {
+	w, ok := v.workers.Load(identity)
+	if !ok || v.server.Serves(identity) {
 		return "", ""
 	}
-	return fmt.Sprintf("it takes more than %s to open or close it", openTime), "wait if it has millions of files; otherwise see whether the disk works: dmesg, iostat -x"
+	if since := w.(*worker).busy.Load(); since == nil || time.Since(*since) < openTime {
+		return "", ""
+	}
+	return fmt.Sprintf("it takes more than %s to open it", openTime),
+		"wait if it has very many files; otherwise see whether the masters have a leader (appliance status), and whether the disk works (dmesg, df)"
 }
 
 // wasReplaced reports whether other masters know of a later primary of a volume. With a full disk this one cannot store that.

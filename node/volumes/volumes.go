@@ -46,7 +46,7 @@ type Service struct {
 	copying atomic.Int32                         // requests for files, see Files
 	leaving atomic.Bool                          // no volume is served any more
 
-	busy     sync.Map // identity -> since when its worker is in reconcile
+	workers  sync.Map // identity -> *worker
 	failures sync.Map // identity -> why this master could not begin to serve the volume
 	replaced sync.Map // identity -> a term of which other masters have said that it is over
 
