@@ -478,6 +478,7 @@ func (p *Primary) join(l *link) uint64 {
 	p.links[l.node] = l
 	delete(p.lost, l.node)
 	l.push(p.last)
+	p.changed() // replies may wait for this copy already
 	return p.last.first - 1
 }
 

@@ -73,3 +73,24 @@ func TestWritesGoOnWhileACopyIsRecorded(t *testing.T) {
 	write(besideSize)
 	close(written)
 }
+
+// A new primary gets its first request before a complete copy has connected.
+func TestReplyFollowsTheConnectionOfACopy(t *testing.T) {
+	c := newCluster(t)
+	v, p := c.serve("a")
+	defer v.Close()
+	p.Want([]string{"b"})
+	c.complete(1)
+	p.Close()
+	p, err := Lead(Config{Dial: c.dial("a"), Record: c.record("a"), Late: time.Minute}, v, p.file, 2, []string{"b"}, time.Time{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+	time.AfterFunc(50*time.Millisecond, func() { p.Want([]string{"b"}) })
+	if err := p.Confirm(ctx); err != nil {
+		t.Error(err)
+	}
+}
