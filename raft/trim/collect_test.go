@@ -2,6 +2,7 @@ package trim
 
 import (
 	"context"
+	"runtime"
 	"runtime/metrics"
 	"testing"
 	"testing/synctest"
@@ -17,6 +18,7 @@ func gcPercent() uint64 {
 var garbage []byte
 
 func TestGarbageIsCollectedEarlierWhileIdle(t *testing.T) {
+	runtime.GC() // also below: one in the background would change the live heap between adapt and expect
 	before := gcPercent()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -31,6 +33,7 @@ func TestGarbageIsCollectedEarlierWhileIdle(t *testing.T) {
 		}
 		expect("at the start", uint64(idlePercentNow()))
 		garbage = make([]byte, 2*idleRate)
+		runtime.GC()
 		time.Sleep(adaptEvery)
 		expect("under load", before)
 		time.Sleep(adaptEvery)
