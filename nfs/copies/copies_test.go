@@ -135,6 +135,17 @@ func (c *cluster) heal(node string) {
 	delete(c.cut, node)
 }
 
+// take opens the volume on its first primary, for a test that calls Lead itself.
+func (c *cluster) take(node string) (*store.Volume, []byte) {
+	c.t.Helper()
+	c.primary = node
+	v, file, err := c.copies[node].Take()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return v, file
+}
+
 // serve opens the volume on a node as primary.
 func (c *cluster) serve(node string) (*store.Volume, *Primary) {
 	c.t.Helper()

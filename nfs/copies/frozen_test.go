@@ -39,11 +39,7 @@ func (f freezing) Close() error {
 func TestCopyThatTakesNothing(t *testing.T) {
 	for _, size := range []int{1, atOnce, besideSize} {
 		c := newCluster(t)
-		c.primary = "a"
-		v, file, err := c.copies["a"].Take()
-		if err != nil {
-			t.Fatal(err)
-		}
+		v, file := c.take("a")
 		defer v.Close()
 		var frozen atomic.Bool
 		p, err := Lead(Config{Record: c.record("a"), Late: 200 * time.Millisecond, Log: slog.New(slog.DiscardHandler),
@@ -100,11 +96,7 @@ func TestEndOfARequestConfirmsNothing(t *testing.T) {
 // On a volume that is only read, a silent copy has all records. It delays one reply, and takes no other copy with it.
 func TestSilentCopyWithoutWrites(t *testing.T) {
 	c := newCluster(t)
-	c.primary = "a"
-	v, file, err := c.copies["a"].Take()
-	if err != nil {
-		t.Fatal(err)
-	}
+	v, file := c.take("a")
 	defer v.Close()
 	var frozen atomic.Bool
 	unread, swallowed := net.Pipe()

@@ -13,12 +13,9 @@ import (
 
 // writer makes node a the primary. write overwrites a file, and waits until that is durable.
 func (c *cluster) writer(config Config) (p *Primary, write func(bytes int)) {
-	c.primary, config.Dial = "a", c.dial("a")
-	v, file, err := c.copies["a"].Take()
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	p, err = Lead(config, v, file, 1, nil, time.Time{})
+	v, file := c.take("a")
+	config.Dial = c.dial("a")
+	p, err := Lead(config, v, file, 1, nil, time.Time{})
 	c.t.Cleanup(func() { p.Close(); v.Close() })
 	a, _, created := v.Create(store.Root, "f", store.Record{Kind: proto.Reg})
 	if err := errors.Join(err, created, v.Sync()); err != nil {
