@@ -15,7 +15,6 @@ import (
 	"appliance/discovery"
 	"appliance/node/api"
 	"appliance/node/config"
-	"appliance/node/doctor"
 	"appliance/raft/model"
 
 	"github.com/spf13/cobra"
@@ -289,20 +288,6 @@ func (a *app) volumesCmd() *cobra.Command {
 	cmd := get(a, "volumes", "List the shared volumes", at("/volumes"), func(p *ui.Printer, list []api.VolumeView) {
 		p.Row("VOLUME", "SERVED BY", "IN SYNC", "USED", "LIMIT", "STATE")
 		for _, v := range list {
-			state := "ok"
-			if full, figures := doctor.QuotaOf(v.Volume, v.VolumeStatus).State(); full != "" {
-				state = full + ": " + figures
-			}
-			switch {
-			case !v.Alive:
-				state = "unavailable: " + v.PrimaryName + " is down"
-			case v.Failed != "":
-				state = "unavailable: " + v.Failed
-			case v.UsedBytes == nil && !v.Local:
-				state = "unknown: " + v.PrimaryName + " has not reported it"
-			case len(v.InSync) < len(v.Members):
-				state += fmt.Sprintf(", %d of %d copies", len(v.InSync), len(v.Members))
-			}
 			used, limit := "-", "-"
 			if v.UsedBytes != nil {
 				used = fmt.Sprintf("%d MiB", (*v.UsedBytes+1<<20-1)>>20)
@@ -314,7 +299,7 @@ func (a *app) volumesCmd() *cobra.Command {
 			if v.Local {
 				copies = "none: on its disk"
 			}
-			p.Row(v.Name, v.PrimaryName, copies, used, limit, state)
+			p.Row(v.Name, v.PrimaryName, copies, used, limit, v.State())
 		}
 	})
 	cmd.Aliases = []string{"volume"}

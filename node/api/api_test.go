@@ -620,3 +620,12 @@ func TestQuietLogBeginsAndFails(t *testing.T) {
 		}
 	})
 }
+
+// raiseLevel lets the cluster use everything that this release can do.
+func raiseLevel(h *fixture) {
+	var nodes []command.NodeLevel
+	for n := range state.Nodes.All(h.Store.Snapshot()) {
+		nodes = append(nodes, command.NodeLevel{Node: n.ID, Level: command.Speaks})
+	}
+	h.Must(&command.RaiseLevel{Level: command.Speaks, Nodes: nodes})
+}

@@ -25,11 +25,7 @@ func TestBackupSchedule(t *testing.T) {
 		}
 	}
 	change(`{"every": "1h"}`, 0, 0, "") // during an upgrade
-	raise := &command.RaiseLevel{Level: command.Speaks, At: commandtest.Start}
-	for n := range state.Nodes.All(h.Store.Snapshot()) {
-		raise.Nodes = append(raise.Nodes, command.NodeLevel{Node: n.ID, Level: command.Speaks})
-	}
-	h.Must(raise)
+	raiseLevel(h)
 	change(`{"every": "1h"}`, 0, time.Hour, "")
 	h.Must(&command.RecordBackup{At: commandtest.Start, Where: "/mnt/backup", Failed: "it lacks volumes/shop"})
 	change(`{"every": "1h"}`, time.Hour, time.Hour, "it lacks volumes/shop")

@@ -35,12 +35,8 @@ func TestMoveVolumeToAnOlderCopy(t *testing.T) {
 	h := newFixture(t)
 	h.Node("mm2", "192.0.2.2", model.RoleMaster)
 	h.Node("mm3", "192.0.2.3", model.RoleMaster)
-	var nodes []command.NodeLevel
-	for n := range state.Nodes.All(h.Store.Snapshot()) {
-		nodes = append(nodes, command.NodeLevel{Node: n.ID, Level: command.Speaks})
-	}
-	h.Must(&command.RaiseLevel{Level: command.Speaks, Nodes: nodes},
-		&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm3"}}})
+	raiseLevel(h)
+	h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm3"}}})
 	h.server.Volumes = reported{status: map[string]model.VolumeStatus{"data": {Failed: "its data is gone"}}}
 	if resp := h.call(t, http.MethodPost, "/volumes/move", `{"name": "data", "to": "mm3", "acceptRisk": "lose-writes"}`, nil); resp.StatusCode != http.StatusConflict {
 		t.Errorf("to a master without data: %d", resp.StatusCode)

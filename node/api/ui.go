@@ -117,7 +117,10 @@ type page struct {
 // JavaScript; with it they are updated at every change.
 func (s *Server) UI() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /ui/{$}", s.page("Overview", "overview", nil))
+	mux.HandleFunc("GET /ui/{$}", s.page("Overview", "overview", func(r *http.Request, _ *state.Snapshot, p *page) error {
+		p.Status.Volumes = s.withStatus(r.Context(), p.Status.Volumes)
+		return nil
+	}))
 	mux.HandleFunc("GET /ui/apps", s.page("Apps", "appsPage", nil))
 	mux.HandleFunc("GET /ui/nodes", s.page("Nodes", "nodesPage", nil))
 	mux.HandleFunc("GET /ui/app/{id...}", s.page("App", "app", s.fillApp))

@@ -2,6 +2,7 @@ package api
 
 import (
 	"cmp"
+	"context"
 	"net/http"
 	"slices"
 	"sort"
@@ -285,14 +286,18 @@ func (s *Server) imageViews(snap *state.Snapshot) []ImageView {
 }
 
 func (s *Server) volumes(r *http.Request, snap *state.Snapshot) (any, error) {
-	views := s.volumeViews(snap)
+	return s.withStatus(r.Context(), s.volumeViews(snap)), nil
+}
+
+// withStatus asks the primaries of volumes, and adds what they report to views.
+func (s *Server) withStatus(ctx context.Context, views []VolumeView) []VolumeView {
 	if s.Volumes != nil {
-		status := s.Volumes.Status(r.Context())
+		status := s.Volumes.Status(ctx)
 		for i, v := range views {
 			views[i].VolumeStatus = status[v.Identity()]
 		}
 	}
-	return views, nil
+	return views
 }
 
 func (s *Server) volumeViews(snap *state.Snapshot) []VolumeView {

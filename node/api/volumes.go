@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"appliance/nfs/store"
+	"appliance/node/doctor"
 	"appliance/node/shell"
 	"appliance/raft/command"
 	"appliance/raft/model"
@@ -28,6 +29,26 @@ type Volumes interface {
 	Snapshot(ctx context.Context, of string) (string, error)
 	// Files answers a request of shell.Run for an action on the volume's files.
 	Files(w http.ResponseWriter, r *http.Request, vol *model.Volume, do shell.Action) error
+}
+
+// State is "ok", or says for people what is wrong with a volume. It needs the VolumeStatus.
+func (v VolumeView) State() string {
+	switch {
+	case !v.Alive:
+		return "unavailable: " + v.PrimaryName + " is down"
+	case v.Failed != "":
+		return "unavailable: " + v.Failed
+	case v.UsedBytes == nil && !v.Local:
+		return "unknown: " + v.PrimaryName + " has not reported it"
+	}
+	text := "ok"
+	if full, figures := doctor.QuotaOf(v.Volume, v.VolumeStatus).State(); full != "" {
+		text = full + ": " + figures
+	}
+	if len(v.InSync) < len(v.Members) {
+		text += fmt.Sprintf(", %d of %d copies", len(v.InSync), len(v.Members))
+	}
+	return text
 }
 
 // NewVolume is the body of POST /volumes.

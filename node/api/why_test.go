@@ -69,11 +69,8 @@ func TestWhyAfterARevertHasTheFailedRelease(t *testing.T) {
 func TestWhyWithUnreachableInstances(t *testing.T) {
 	h := newFixture(t)
 	h.why(t, func(*model.TaskStatus) {})
-	var nodes []command.NodeLevel
-	for n := range state.Nodes.All(h.Store.Snapshot()) {
-		nodes = append(nodes, command.NodeLevel{Node: n.ID, Level: command.Speaks})
-	}
-	h.Must(&command.RaiseLevel{Level: command.Speaks, Nodes: nodes, At: time.Now()}, &command.SetNodeStatus{Node: "id-ms1", Status: model.NodeDown, At: time.Now()})
+	raiseLevel(h)
+	h.Must(&command.SetNodeStatus{Node: "id-ms1", Status: model.NodeDown, At: time.Now()})
 	var w api.Why
 	h.call(t, "GET", "/why?app=/test/web", "", &w)
 	if w.Healthy || !strings.Contains(w.Summary, "0 of 1 instances are ready: 1 cannot be reached") || w.Next != "appliance doctor" {
