@@ -275,13 +275,6 @@ func (s *Server) Volumes() (out []string) {
 	return out
 }
 
-// Serving returns the sorted names of the volumes that this node serves.
-func (s *Server) Serving() []string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Sorted(maps.Keys(s.ex))
-}
-
 // Serves reports whether this node serves a volume.
 func (s *Server) Serves(name string) bool {
 	s.mu.Lock()

@@ -269,10 +269,10 @@ func TestVolumeIsHandedOnlyToAMasterThatHasIt(t *testing.T) {
 	c.Must(&command.PutVolume{Volume: model.Volume{Name: "good", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}}},
 		&command.PutVolume{Volume: model.Volume{Name: "alone", ID: "2", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1"}}})
 	volume := func(name string) *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), name) }
-	eventually(t, "both are served", func() bool { return len(volume("good").InSync) == 2 && len(all["mm1"].server.Serving()) == 2 })
+	eventually(t, "both are served", func() bool { return len(volume("good").InSync) == 2 && len(all["mm1"].serving()) == 2 })
 	both := []string{"id-mm1", "removed"}
 	c.Must(&command.MoveVolume{Name: "alone", Epoch: volume("alone").Epoch, Primary: "id-mm1", InSync: both, Members: both, Next: "removed"})
-	eventually(t, "the move is given up", func() bool { return volume("alone").Next == "" && len(all["mm1"].server.Serving()) == 2 })
+	eventually(t, "the move is given up", func() bool { return volume("alone").Next == "" && len(all["mm1"].serving()) == 2 })
 	all["mm1"].Leave()
 	if good, alone := volume("good").Primary, volume("alone").Primary; good != "id-mm2" || alone != "id-mm1" {
 		t.Errorf("they are served by %s and %s", good, alone)

@@ -18,9 +18,14 @@ import (
 	"appliance/raft/state"
 )
 
+// serving returns the identities of the volumes that are served.
+func (v *Service) serving() []string {
+	return slices.DeleteFunc(v.server.Volumes(), func(id string) bool { return !v.server.Serves(id) })
+}
+
 // adopt does the work of all workers once. It returns false if one would try again.
 func (v *Service) adopt(ctx context.Context, snap *state.Snapshot) bool {
-	ids, done := v.server.Serving(), true
+	ids, done := v.serving(), true
 	for vol := range served(snap) {
 		if !slices.Contains(ids, vol.Identity()) {
 			ids = append(ids, vol.Identity())

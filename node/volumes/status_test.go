@@ -78,7 +78,7 @@ func TestVolumeIsServedWithoutItsMark(t *testing.T) {
 	if err := os.Symlink("nowhere", v.Node.Dir("served")); err != nil { // nothing can be created there
 		t.Fatal(err)
 	}
-	if !v.adopt(t.Context(), c.Store.Snapshot()) || len(v.server.Serving()) != 1 {
+	if !v.adopt(t.Context(), c.Store.Snapshot()) || !v.server.Serves("data@1") {
 		t.Error("it is not served")
 	}
 	if _, err := v.makeLocal(t.Context(), &model.Volume{Name: "local", ID: "2", Primary: "id-mm1", Local: true}); err != nil {

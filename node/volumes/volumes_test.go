@@ -443,8 +443,8 @@ func TestClonedVolume(t *testing.T) {
 	}
 	serve()
 	b := state.Volumes.Get(c.Store.Snapshot(), "b")
-	if b == nil || b.MaxBytes != 1<<30 || b.Env != "" || !slices.Contains(v.server.Serving(), b.Identity()) {
-		t.Errorf("the clone is %+v, served are %v", b, v.server.Serving())
+	if b == nil || b.MaxBytes != 1<<30 || b.Env != "" || !v.server.Serves(b.Identity()) {
+		t.Errorf("the clone is %+v, served are %v", b, v.serving())
 	}
 	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: "a", Path: "/data"}}})
 	c.Run("db.1", "/test/db", "mm1")
