@@ -73,7 +73,7 @@ type AppView struct {
 // VolumeView is a volume with node names.
 type VolumeView struct {
 	*model.Volume
-	model.VolumeStatus          // only in the response to GET /volumes
+	model.VolumeStatus          // only in the response to GET /volumes, and on the overview page
 	PrimaryName        string   `json:"primaryName"`
 	InSyncNames        []string `json:"inSyncNames,omitempty"`
 	Alive              bool     `json:"alive"`
