@@ -325,7 +325,7 @@ func (c *conn) execute(d *delegation, first uint32, n int, args *xdr.Decoder) er
 		case err == nil:
 		case errors.Is(err, store.ErrFailed) || !errors.Is(err, syscall.EIO) && !errors.Is(err, syscall.ENOSPC):
 			return err
-		case errors.Is(err, syscall.ENOSPC) || !c.x.vol.Mend(rs[0].Ino):
+		case !c.x.vol.Mend(err):
 			if lsn, err = c.x.vol.Refuse(rs[0].Origin); err != nil {
 				return err
 			}

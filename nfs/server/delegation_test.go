@@ -599,7 +599,7 @@ func TestDamagedFileWhileAlone(t *testing.T) {
 					must(t, f.Close(never))
 					attr, err := a.Lookup(never, nil, "f")
 					must(t, err)
-					r.restart() // computes the checksums
+					r.restart() // stores the checksums
 					file := filepath.Join(r.dir, "v", "store", "data", fmt.Sprintf("%02x", attr.Fileid), fmt.Sprint(attr.Fileid))
 					must(t, os.WriteFile(file, bytes.Repeat([]byte{1}, 4000), 0o600))
 					a.take()

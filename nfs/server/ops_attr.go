@@ -201,6 +201,9 @@ func opSetattr(c *compound) proto.Status {
 		}
 		defer c.awaitLeases(changeOf{in: a})()
 		lsn, err := c.x.vol.SetAttr(c.cur, set, c.currentOrigin())
+		for c.x.vol.Mend(err) {
+			lsn, err = c.x.vol.SetAttr(c.cur, set, c.currentOrigin())
+		}
 		c.waitFor(lsn)
 		if err != nil {
 			return c.fail(err)

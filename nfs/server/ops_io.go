@@ -1,9 +1,7 @@
 package server
 
 import (
-	"errors"
 	"slices"
-	"syscall"
 
 	"appliance/nfs/proto"
 	"appliance/nfs/store"
@@ -103,7 +101,7 @@ func (x *export) read(e *xdr.Encoder, ino store.Ino, off uint64, n int) (eof boo
 	data := e.Len()
 	e.B = slices.Grow(e.B, n+4)[:data+n]
 	got, eof, settled, err := x.vol.Read(ino, off, e.B[data:])
-	for errors.Is(err, syscall.EIO) && x.vol.Mend(ino) {
+	for x.vol.Mend(err) {
 		got, eof, settled, err = x.vol.Read(ino, off, e.B[data:])
 	}
 	e.B = e.B[:data+got]
@@ -161,7 +159,7 @@ func (c *compound) changeRange(change func(ino store.Ino, off, n uint64) (lsn ui
 		return st
 	}
 	lsn, err := change(c.cur, off, n)
-	for errors.Is(err, syscall.EIO) && c.x.vol.Mend(c.cur) {
+	for c.x.vol.Mend(err) {
 		lsn, err = change(c.cur, off, n)
 	}
 	if err != nil {
@@ -201,7 +199,7 @@ func opWrite(c *compound) proto.Status {
 			stable = proto.FileSync
 		}
 		lsn, err := c.x.vol.Write(c.cur, off, data, stable != proto.Unstable, o)
-		for errors.Is(err, syscall.EIO) && c.x.vol.Mend(c.cur) {
+		for c.x.vol.Mend(err) {
 			lsn, err = c.x.vol.Write(c.cur, off, data, stable != proto.Unstable, o)
 		}
 		if err != nil {

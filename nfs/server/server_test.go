@@ -51,7 +51,7 @@ type rig struct {
 	clock *clock
 	mu    sync.Mutex
 	s     *Server
-	o     Options // Authorize, Users and Reserve apply from the next start
+	o     Options // Authorize, Users, Blocks and Reserve apply from the next start
 }
 
 func newRig(t *testing.T) *rig {
@@ -70,7 +70,7 @@ func (r *rig) open() {
 		now = r.clock.now
 	}
 	s, err := Open(r.dir, Options{Now: now, Log: slog.New(slog.NewTextHandler(r.t.Output(), nil)), Lease: 10 * time.Second, Grace: 30 * time.Second, Reserve: cmp.Or(r.o.Reserve, 1<<20),
-		Authorize: r.o.Authorize, Users: r.o.Users})
+		Authorize: r.o.Authorize, Users: r.o.Users, Blocks: r.o.Blocks})
 	if err != nil {
 		r.t.Fatal(err)
 	}

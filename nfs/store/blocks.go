@@ -14,7 +14,7 @@ type blocks struct {
 	single map[uint64]uint64 // a bit for each block, by its number divided by sumBlocks
 }
 
-// sumBlocks is the number of blocks in a word of blocks.single. A checkpoint reads as many at once.
+// sumBlocks is the number of blocks in a word of blocks.single. A checkpoint writes as many checksums at once.
 const sumBlocks = 64
 
 func noBlocks() blocks { return blocks{from: math.MaxUint64, single: map[uint64]uint64{}} }

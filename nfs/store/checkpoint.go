@@ -127,7 +127,7 @@ func (v *Volume) load() error {
 		v.replayed.Add(leastFrame + int64(len(r.Data)))
 		return v.redo(r, false)
 	})
-	v.lostAt.Store(t.lsn)
+	v.files.lostWith(t.lsn)
 	v.summedAt.Store(t.lsn)
 	v.recallScrub()
 	return err
@@ -145,14 +145,14 @@ func readSnapshot(dir string) (*Table, error) {
 	return DecodeTable(body[4:])
 }
 
-// redo applies a durable record to table and data files. It is idempotent. For verify see staysDamaged.
-func (v *Volume) redo(r *Record, verify bool) error {
+// redo applies a durable record to table and data files. It is idempotent. received is true on a copy, and false in a replay.
+func (v *Volume) redo(r *Record, received bool) error {
 	if n := v.t.inodes[r.Ino]; n != nil && n.Kind == proto.Reg {
 		f := v.files.acquire(n.Ino)
 		defer v.files.release(f)
 		f.mu.Lock() // on a copy, checkpoints and scrubs read the file
 		defer f.mu.Unlock()
-		if err := v.redoData(n, f, r, verify); err != nil {
+		if err := v.redoData(n, f, r, received); err != nil {
 			return err
 		}
 	}
@@ -161,29 +161,14 @@ func (v *Volume) redo(r *Record, verify bool) error {
 	return v.t.Apply(r)
 }
 
-func (v *Volume) redoData(n *inode, f *file, r *Record, verify bool) (err error) {
-	damaged := func(at uint64) (stays bool) { // the block that the record divides there
-		if at%sumBlock != 0 && err == nil {
-			stays, err = v.staysDamaged(n, f, at/sumBlock, r.LSN, verify)
-		}
-		return stays
-	}
+func (v *Volume) redoData(n *inode, f *file, r *Record, received bool) error {
 	switch {
-	case r.Op == OpWrite:
-		from, to := r.Off, r.Off+uint64(len(r.Data))
-		if damaged(from) {
-			from += sumBlock - from%sumBlock
-		}
-		if to < n.Size && damaged(to) {
-			to -= to % sumBlock
-		}
-		if err != nil {
-			return err
-		}
-		v.files.changed(f, from, to-min(from, to))
-		if verify && !f.isOpen() && small(r) { // on a copy, see later.go
+	case r.Op == OpWrite && len(r.Data) > 0:
+		v.files.changed(f, r.Off, uint64(len(r.Data)))
+		// See later.go. Damage must be marked at once: a replay could not tell it from the write.
+		if received && !f.isOpen() && small(r) && v.files.verifyKept(n.Ino, f, n.Size, r.Off, uint64(len(r.Data))) == nil {
 			v.files.markDirty(f)
-			if v.files.postpone(f, r, n.Size, false) && f.laterSize < smallLater {
+			if v.files.postpone(n.Ino, f, laterWrite{dataWrite: writeOf(r, n.Size)}) && f.laterSize < smallLater {
 				return nil
 			}
 			return v.files.settle(n.Ino, f, true)
@@ -191,21 +176,15 @@ func (v *Volume) redoData(n *inode, f *file, r *Record, verify bool) (err error)
 		if err := v.files.settle(n.Ino, f, true); err != nil {
 			return err
 		}
-		return v.files.write(n.Ino, f, n.Size, r.Off, r.Data)
+		return v.files.write(n.Ino, f, writeOf(r, n.Size))
 	case r.Op == OpSetAttr && r.Set.Mask.Has(proto.AttrSize):
 		if err := v.files.settle(n.Ino, f, true); err != nil {
 			return err
 		}
-		if from := r.Set.Size; from < n.Size {
-			if damaged(from) {
-				from += sumBlock
-			}
-			if err != nil {
-				return err
-			}
-			v.files.cut(f, from)
+		if r.Set.Size < n.Size {
+			v.files.cut(f, r.Set.Size)
 		}
-		return v.files.truncate(n.Ino, f, n.Size, min(n.Size, r.Set.Size))
+		return v.files.truncate(f, r, n.Size)
 	case r.Op == OpFree:
 		v.files.doom(freed{n.Ino, r.LSN})
 		if err := v.files.settle(n.Ino, f, true); err != nil {

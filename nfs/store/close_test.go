@@ -73,11 +73,16 @@ func ship(v, to *Volume) error {
 	if err := v.Sync(); err != nil {
 		return err
 	}
-	return v.ReadLog(to.Position().LSN, v.Position().LSN, func(frames []byte, _ uint64) error {
+	return shipDurable(v, to)
+}
+
+func shipDurable(v, to *Volume) error {
+	return v.ReadLog(to.Position().LSN, v.wal.synced(), func(frames []byte, _ uint64) error {
 		_, apply, err := to.Receive(frames)
 		if err != nil {
 			return err
 		}
+		defer clear(frames) // as the next message does
 		return apply()
 	})
 }

@@ -37,7 +37,8 @@ func (p *pair) Ship(t *rapid.T) {
 		if err != nil {
 			return err
 		}
-		if pending, has = append(pending, apply), max(has, last); got != has {
+		pending = append(pending, func() error { defer clear(frames); return apply() }) // as the next message does
+		if has = max(has, last); got != has {
 			return fmt.Errorf("it has %d, not %d", got, has)
 		}
 		return nil

@@ -51,6 +51,7 @@ func (v *Volume) logDamage(message string, attrs ...any) {
 // damagedError is an EIO that concerns one file.
 type damagedError struct {
 	Damage
+	ino   Ino
 	block uint64
 }
 
@@ -84,7 +85,7 @@ func (fs *files) check(ino Ino, f *file, size, off uint64, buf []byte) error {
 	case !errors.Is(err, syscall.EIO) || isDamage(err):
 		return err
 	case uint64(len(buf)) <= sumBlock-off%sumBlock:
-		return &damagedError{fs.damage(ino, off/sumBlock), off / sumBlock}
+		return &damagedError{fs.damage(ino, off/sumBlock), ino, off / sumBlock}
 	}
 	for err = nil; err == nil && len(buf) > 0; { // to find the block
 		n := min(uint64(len(buf)), sumBlock-off%sumBlock)
@@ -119,7 +120,7 @@ func (v *Volume) Damaged() (out []Damage) {
 // forgets the repaired ones.
 func (v *Volume) recheckDamage(ino Ino, f *file) (out []uint64) {
 	for _, b := range v.files.damagedBlocks(f) {
-		if _, _, _, err := v.readWith(ino, b*sumBlock, make([]byte, 1), v.files.check); isDamage(err) && (len(out) > 0 || v.mend(ino, b) != nil) {
+		if v.isDamaged(ino, b) && (len(out) > 0 || v.mend(ino, b) != nil) {
 			out = append(out, b)
 		} else {
 			v.files.removeDamage(f, b)
@@ -166,18 +167,28 @@ func (fs *files) damagedBlocks(f *file) []uint64 {
 	return slices.Clone(f.damaged)
 }
 
-// Mend repairs the known damage of a file with blocks of other copies. It reports whether anything was repaired.
-func (v *Volume) Mend(ino Ino) (mended bool) {
-	f := v.files.acquire(ino)
-	defer v.files.release(f)
-	for _, b := range v.files.damagedBlocks(f) {
-		if err := v.mend(ino, b); err != nil {
-			v.logDamage("volume: a damaged block cannot be repaired", "file", v.files.path(ino), "block", b, "err", err)
-		} else {
-			mended = true
-		}
+// Mend repairs the damage that has caused an error of a read or a change, with the block of another copy. It reports
+// whether the call should be repeated: false for nil and for other errors.
+func (v *Volume) Mend(cause error) (mended bool) {
+	if cause == nil {
+		return false
 	}
-	return mended
+	var d *damagedError
+	if !errors.As(cause, &d) || errors.Is(cause, ErrFailed) {
+		return false
+	}
+	err := v.mend(d.ino, d.block)
+	if !v.isDamaged(d.ino, d.block) { // somebody else may have repaired or replaced it
+		return true
+	}
+	v.logDamage("volume: a damaged block cannot be repaired", "file", d.File, "block", d.block, "err", err)
+	return false
+}
+
+// isDamaged reads a block.
+func (v *Volume) isDamaged(ino Ino, block uint64) bool {
+	_, _, _, err := v.readWith(ino, block*sumBlock, make([]byte, 1), v.files.check)
+	return isDamage(err)
 }
 
 var errOtherData = errors.New("the other copy has other data")
@@ -191,6 +202,9 @@ func (node untried) Error() string { return "node " + string(node) + " may have 
 func (v *Volume) mend(ino Ino, block uint64) error {
 	err := errors.New("no other copy has supplied it")
 	if v.o.Others == nil {
+		return err
+	}
+	if err := v.Sync(); err != nil { // the copies may lack the last change of the block
 		return err
 	}
 	for other := range v.o.Others(ino, block) {
@@ -214,6 +228,9 @@ func (v *Volume) mend(ino Ino, block uint64) error {
 // that copy must be at a position of this log since which the block has not changed. Called with the file's mu held.
 func (v *Volume) fits(a Attr, f *file, block uint64, sum uint32, other Block) bool {
 	now := v.Position()
+	v.files.mu.Lock()
+	lostAt, inMemory := v.files.lostAt, f.recent[block] != 0
+	v.files.mu.Unlock()
 	since := func(lsn uint64) bool {
 		return other.At.Epoch == now.Epoch && other.At.LSN <= now.LSN && other.At.LSN >= max(1, lsn)
 	}
@@ -223,9 +240,11 @@ func (v *Volume) fits(a Attr, f *file, block uint64, sum uint32, other Block) bo
 	case sum == sumOf(other.Data):
 		return true
 	case sum == sumLost:
-		return since(v.lostAt.Load())
+		return since(lostAt)
+	case inMemory:
+		return false
 	}
-	own := make([]byte, sumBlock) // if both have the same, it is the checksum that is damaged
+	own := make([]byte, sumBlock) // if both have the same, it is the stored checksum that is damaged
 	return since(v.summedAt.Load()) && v.files.fill(a.Ino, f, a.Size, block*sumBlock, own) == nil && bytes.Equal(own, other.Data)
 }
 
@@ -235,11 +254,14 @@ func (v *Volume) replaceBlock(ino Ino, block uint64, other Block) error {
 	defer v.files.release(f)
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if err := v.stopAfter(v.files.settle(ino, f, true)); err != nil {
+		return err
+	}
 	a, err := v.Attr(ino)
 	if err != nil {
 		return err
 	}
-	sums, _, err := v.files.sumsOf(ino, f, block, block+1)
+	sums, err := v.files.sumsOf(ino, f, block, block+1)
 	if err != nil {
 		return err
 	}
@@ -255,13 +277,16 @@ func (v *Volume) replaceBlock(ino Ino, block uint64, other Block) error {
 	if _, err := h.WriteAt(other.Data[:min(sumBlock, a.Size-at)], int64(at)); err != nil {
 		return err
 	}
+	if a.Size < at+sumBlock { // the damage may be after the end
+		if err := h.Truncate(int64(a.Size)); err != nil {
+			return err
+		}
+	}
 	if err := h.Sync(); err != nil { // the log does not have it
 		return v.fail(err)
 	}
-	if sums[0] != sum {
-		if err := v.files.setSum(ino, f, block, sum); err != nil {
-			return err
-		}
+	if err := v.files.setSum(ino, f, block, sum); err != nil {
+		return err
 	}
 	v.files.removeDamage(f, block)
 	return nil
@@ -277,7 +302,9 @@ type Block struct {
 
 // Block returns a block for another copy.
 func (v *Volume) Block(ino Ino, block uint64) (Block, error) {
+	v.adopting.Lock() // waits until a copy has applied what it has acknowledged
 	b := Block{Data: make([]byte, sumBlock)}
+	v.adopting.Unlock()
 	_, _, _, err := v.readWith(ino, block*sumBlock, b.Data, func(ino Ino, f *file, size, off uint64, buf []byte) error {
 		b.At = v.Position()
 		return v.files.check(ino, f, size, off, buf)
@@ -288,22 +315,21 @@ func (v *Volume) Block(ino Ino, block uint64) (Block, error) {
 	return b, v.Wait(b.At.LSN) // so the copies of a primary have got that far
 }
 
-// staysDamaged is called before a record of the log changes a part of a block, with the file's mu held. A copy cannot
-// refuse that as the primary does, see guard. So a damaged block gets sumLost instead of a new checksum. verify is
-// false after a crash, when the block may have the change already.
-func (v *Volume) staysDamaged(n *inode, f *file, block, lsn uint64, verify bool) (bool, error) {
-	sums, _, err := v.files.sumsOf(n.Ino, f, block, block+1)
-	if err != nil || sums[0] == 0 || sums[0] != sumLost && !verify {
-		return false, err
+// markForReplay stores sumLost for a damaged block that has changed since the checkpoint, because a replay cannot verify
+// it. The next checkpoint stores its true checksum. Called with the file's mu held.
+func (fs *files) markForReplay(ino Ino, f *file, block uint64) error {
+	fs.mu.Lock()
+	changed := f.stale.has(block) && f.recent[block] != 0
+	fs.mu.Unlock()
+	if !changed {
+		return nil
 	}
-	err = v.files.read(n.Ino, f, n.Size, block*sumBlock, make([]byte, sumBlock))
-	if !isDamage(err) {
-		return false, err
-	}
-	_ = v.handleError(f, err) // it only records damage
-	v.lostAt.Store(lsn)
-	if sums[0] == sumLost {
-		return true, nil
-	}
-	return true, v.files.setSum(n.Ino, f, block, sumLost)
+	return fs.replaceStored(ino, f, block, sumLost)
+}
+
+// lostWith records that the record with an LSN has changed a block with sumLost.
+func (fs *files) lostWith(lsn uint64) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	fs.lostAt = max(fs.lostAt, lsn)
 }

@@ -74,12 +74,12 @@ func TestChangeOnACopyHidesNoDamage(t *testing.T) {
 			if err := readBlock(y, ino, 1); !errors.Is(err, syscall.EIO) {
 				t.Fatal("damaged data is read:", err)
 			}
-			if y.Mend(ino) {
+			if y.Mend(readBlock(y, ino, 1)) {
 				t.Fatal("repaired by a copy that lacks the change")
 			}
 			y.o.Others = blocksOf(v)
 			put(t, v, create(t, v, "other"), 0, []byte("x"))
-			if y.Mend(ino) {
+			if y.Mend(readBlock(y, ino, 1)) {
 				t.Fatal("repaired by a copy that may have later changes")
 			}
 			if err := ship(v, y); err != nil {
@@ -112,7 +112,7 @@ func TestDamagedChecksumIsMended(t *testing.T) {
 		t.Fatal(err)
 	}
 	v.o.Others = blocksOf(behind)
-	if !isDamage(readBlock(v, ino, 0)) || v.Mend(ino) {
+	if err := readBlock(v, ino, 0); !isDamage(err) || v.Mend(err) {
 		t.Error("old data has got a valid checksum")
 	}
 }

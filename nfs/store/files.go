@@ -32,6 +32,7 @@ type files struct {
 	later  int            // bytes that are written later
 	behind map[Ino]*file  // those with such data
 	due    map[Ino]*file  // those of them that get it after the next reply
+	lostAt uint64         // no block with sumLost has changed after this LSN
 	log    *wal           // nil until it has been replayed
 	closed atomic.Bool    // no file is opened any more
 
@@ -54,13 +55,14 @@ type file struct {
 	users     int
 	freed     Ino // not 0: deleted, and forgotten when its last user ends
 	dirty     bool
-	taken     bool     // the running checkpoint has not synced it yet
-	oldest    uint64   // LSN of the first in later that is lent; 0: none
-	laterSize int      // bytes of later
-	doomed    uint64   // LSN of the record that frees the file, if it had postponed data then
-	stale     blocks   // changed since the last checkpoint
-	closing   blocks   // blocks whose checksums the running checkpoint computes
-	damaged   []uint64 // blocks, sorted; see damage.go
+	taken     bool              // the running checkpoint has not synced it yet
+	oldest    uint64            // LSN of the first in later that is lent; 0: none
+	laterSize int               // bytes of later
+	doomed    uint64            // LSN of the record that frees the file, if it had postponed data then
+	stale     blocks            // changed since the last checkpoint
+	closing   blocks            // blocks whose checksums the running checkpoint stores
+	recent    map[uint64]uint32 // checksums of both kinds of blocks, see recent.go
+	damaged   []uint64          // blocks, sorted; see damage.go
 }
 
 // newFiles returns the files of the volume in dir.
@@ -208,17 +210,34 @@ func createFile(p string) (*os.File, error) {
 	return h, err
 }
 
-// write writes data; oldSize is the inode's size before the write was logged.
-func (fs *files) write(ino Ino, f *file, oldSize, off uint64, data []byte) error {
-	if off <= oldSize { // what it overwrites need not be cut off: in a replay, ext4 would flush each file that was emptied
-		oldSize = max(oldSize, off+uint64(len(data)))
+// dataWrite is what a record writes to a data file.
+type dataWrite struct {
+	lsn  uint64
+	old  uint64 // size of the inode before
+	off  uint64
+	data []byte
+}
+
+func writeOf(r *Record, old uint64) dataWrite { return dataWrite{r.LSN, old, r.Off, r.Data} }
+
+// write writes data, and records its checksums. Called with the file's mu held.
+func (fs *files) write(ino Ino, f *file, w dataWrite) error {
+	if len(w.data) == 0 {
+		return nil
 	}
-	h, err := fs.handle(ino, f, oldSize, true)
+	size := w.old
+	if w.off <= size { // what it overwrites need not be cut off: in a replay, ext4 would flush each file that was emptied
+		size = max(size, w.off+uint64(len(w.data)))
+	}
+	h, err := fs.handle(ino, f, size, true)
 	if err != nil {
 		return err
 	}
 	fs.markDirty(f)
-	_, err = h.WriteAt(data, int64(off))
+	if err := fs.sumWrite(ino, f, w); err != nil {
+		return err
+	}
+	_, err = h.WriteAt(w.data, int64(w.off))
 	return err
 }
 
@@ -229,21 +248,18 @@ func (fs *files) read(ino Ino, f *file, size, off uint64, buf []byte) error {
 		return nil
 	}
 	from, to := span(off, uint64(len(buf)))
-	sums, any, err := fs.sumsOf(ino, f, from, to)
+	sums, err := fs.sumsOf(ino, f, from, to)
 	if err != nil {
 		return err
 	}
-	if !any {
+	if slices.Max(sums) == 0 {
 		return fs.fill(ino, f, size, off, buf)
 	}
 	whole := buf
 	if off%sumBlock != 0 || len(buf)%sumBlock != 0 {
 		whole = make([]byte, (to-from)*sumBlock)
 	}
-	if err := fs.fill(ino, f, size, from*sumBlock, whole); err != nil {
-		return err
-	}
-	if err := fs.verify(ino, from, whole, sums); err != nil {
+	if err := fs.readBlocks(ino, f, size, from, whole, sums); err != nil {
 		clear(buf)
 		return err
 	}
@@ -268,13 +284,17 @@ func (fs *files) fill(ino Ino, f *file, size, off uint64, buf []byte) error {
 	return nil
 }
 
-func (fs *files) truncate(ino Ino, f *file, oldSize, size uint64) error {
-	h, err := fs.handle(ino, f, oldSize, false)
+// truncate applies a record that sets the size, which was old. A data file does not grow by that.
+func (fs *files) truncate(f *file, r *Record, old uint64) error {
+	h, err := fs.handle(r.Ino, f, old, false)
+	fs.markDirty(f)
+	if err == nil && r.Set.Size < old {
+		err = fs.sumCut(r.Ino, f, r.LSN, old, r.Set.Size)
+	}
 	if err != nil || h == nil {
 		return err
 	}
-	fs.markDirty(f)
-	return h.Truncate(int64(size))
+	return h.Truncate(int64(min(old, r.Set.Size)))
 }
 
 // remove deletes the data of a freed inode, which no client can access any more.

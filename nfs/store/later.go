@@ -11,7 +11,7 @@ import (
 
 // Data of the log may be written to its file later, or when somebody needs it. There are two reasons for that.
 //
-// A block that has a checksum must not change before the record of the change is durable, see sums.go. While a
+// A block that has a stored checksum must not change before the record of the change is durable, see sums.go. While a
 // client has the volume for itself, its writes do not wait for that.
 //
 // And its small writes are synced sooner if the log comes first. Files that are not open wait longest: to create one
@@ -23,10 +23,8 @@ const (
 )
 
 type laterWrite struct {
-	off   uint64
-	data  []byte
-	lent  uint64 // LSN of the write if data belongs to its caller, see Written; else 0
-	old   uint64 // size of the file before
+	dataWrite
+	lent  bool   // data belongs to the caller of the write, see Written
 	after uint64 // LSN that must be durable before this write, for itself or an earlier one
 }
 
@@ -42,28 +40,27 @@ func small(rs ...*Record) bool {
 	return n < smallLater
 }
 
-// postpone keeps a write that is in the log for settle; with wait until its record is durable. A small one to a file that is
-// not open is copied, so that it does not hold its whole request. postpone reports whether there is room for more. Called
-// with the file's mu held.
-func (fs *files) postpone(f *file, r *Record, old uint64, wait bool) (room bool) {
-	w := laterWrite{off: r.Off, data: r.Data, lent: r.LSN, old: old}
-	if wait {
-		w.after = r.LSN
-	} else if len(f.later) > 0 {
-		w.after = f.later[len(f.later)-1].after
+// postpone keeps a write that is in the log for settle, and copies its data unless that is lent. It reports whether there
+// is room for more. Called with the file's mu held.
+func (fs *files) postpone(ino Ino, f *file, w laterWrite) (room bool) {
+	if len(f.later) > 0 {
+		w.after = max(w.after, f.later[len(f.later)-1].after)
 	}
-	if !f.isOpen() && small(r) {
-		w.data, w.lent = bytes.Clone(r.Data), 0
+	if !w.lent {
+		w.data = bytes.Clone(w.data)
 	}
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	if len(r.Data) > 0 {
+	if len(w.data) > 0 {
 		f.later = append(f.later, w)
 		f.laterSize += w.size()
 		fs.later += w.size()
-		fs.behind[r.Ino], f.oldest = f, cmp.Or(f.oldest, w.lent)
-		if w.lent != 0 || f.laterSize >= smallLater {
-			fs.due[r.Ino] = f
+		fs.behind[ino] = f
+		if w.lent {
+			f.oldest = cmp.Or(f.oldest, w.lsn)
+		}
+		if w.lent || f.laterSize >= smallLater {
+			fs.due[ino] = f
 		}
 	}
 	return fs.later < maxLater
@@ -106,7 +103,7 @@ func (fs *files) settle(ino Ino, f *file, all bool) error {
 		if n += w.size(); !needed {
 			continue
 		}
-		if err := fs.write(ino, f, w.old, w.off, w.data); err != nil {
+		if err := fs.write(ino, f, w.dataWrite); err != nil {
 			return fmt.Errorf("write a data file: %w", fatal{err})
 		}
 	}
@@ -115,8 +112,8 @@ func (fs *files) settle(ino Ino, f *file, all bool) error {
 	defer fs.mu.Unlock()
 	fs.later, f.laterSize = fs.later-n, f.laterSize-n
 	f.oldest = 0
-	if i := slices.IndexFunc(f.later, func(w laterWrite) bool { return w.lent != 0 }); i >= 0 {
-		f.oldest = f.later[i].lent
+	if i := slices.IndexFunc(f.later, func(w laterWrite) bool { return w.lent }); i >= 0 {
+		f.oldest = f.later[i].lsn
 	}
 	if len(f.later) == 0 {
 		f.later = nil

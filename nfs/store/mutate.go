@@ -53,7 +53,7 @@ func (v *Volume) resize(r *Record, f *file) (lsn uint64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	if err := v.files.truncate(ino, f, old, min(old, size)); err != nil {
+	if err := v.files.truncate(f, r, old); err != nil {
 		return 0, v.fail(err)
 	}
 	return lsn, nil
@@ -125,7 +125,11 @@ func (v *Volume) writeGuarded(rs []*Record, f *file, stable, wait bool) (done in
 	if done > 0 && (wait || len(f.later) > 0 || alone && small(rs...)) {
 		room := true
 		for i, r := range rs[:done] {
-			room = v.files.postpone(f, r, old[i], wait)
+			w := laterWrite{dataWrite: writeOf(r, old[i]), lent: f.isOpen() || !small(r)} // else it would hold its whole request for long
+			if wait {
+				w.after = r.LSN
+			}
+			room = v.files.postpone(r.Ino, f, w)
 		}
 		if !alone || !room {
 			if err := v.stopAfter(v.files.settle(rs[0].Ino, f, true)); err != nil {
@@ -135,10 +139,7 @@ func (v *Volume) writeGuarded(rs []*Record, f *file, stable, wait bool) (done in
 		return done, lsn, err
 	}
 	for i, r := range rs[:done] {
-		if len(r.Data) == 0 {
-			continue
-		}
-		if err := v.files.write(r.Ino, f, old[i], r.Off, r.Data); err != nil {
+		if err := v.files.write(r.Ino, f, writeOf(r, old[i])); err != nil {
 			return 0, 0, v.fail(err)
 		}
 	}
@@ -166,7 +167,7 @@ func (v *Volume) guard(ino Ino, f *file, off, n uint64) (wait bool, err error) {
 }
 
 // handleError returns damage, which concerns one file only, and stops the volume after any other
-// error.
+// error. Called with the file's mu held.
 func (v *Volume) handleError(f *file, err error) error {
 	var damaged *damagedError
 	switch {
@@ -176,6 +177,9 @@ func (v *Volume) handleError(f *file, err error) error {
 		return v.stopAfter(err)
 	case v.files.addDamage(f, damaged.block):
 		v.logDamage("volume: a block is damaged; if no other copy has it, appliance doctor says what to do", "file", damaged.File, "block", damaged.block)
+	}
+	if failed := v.files.markForReplay(damaged.ino, f, damaged.block); failed != nil {
+		v.logDamage("volume: cannot record that a block is damaged", "file", damaged.File, "block", damaged.block, "err", failed)
 	}
 	return err
 }

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -9,17 +10,15 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
-
-	"appliance/nfs/buffer"
 )
 
-// Each block of a data file has a checksum (CRC-32C) in a separate file, which is written at a
-// checkpoint. Every read, and every write of a part of a block, verifies it, except for blocks that
-// have changed since the checkpoint: those are in the log.
+// Each block of a data file has a checksum (CRC-32C). Every read, and every write of a part of a block, verifies it.
+// A checkpoint stores it in a separate file; until then it is in memory, see recent.go.
 //
-// After a crash a checksum must be valid, or the log must show that its block has changed. Data may
-// reach the disk before its log record, so the first write to a block with a checksum waits for its
+// After a crash a stored checksum must be valid, or the log must show that its block has changed. Data may
+// reach the disk before its log record, so the first write to a block with one waits for its
 // record. See Volume.Write.
 const (
 	sumBlock = 4 << 10
@@ -42,9 +41,9 @@ func sumOf(block []byte) uint32 {
 	return max(1, crc32.Checksum(block, castagnoli)) // 0 is none
 }
 
-// changed marks the checksums of blocks as invalid. Called under the volume's lock, together with
+// changed marks the stored checksums of blocks as invalid. Called under the volume's lock, together with
 // the log record: a checkpoint includes both or neither. It returns true if the running checkpoint
-// computes the checksum of one of the blocks, and this is the first change of the block since that
+// stores the checksum of one of the blocks, and this is the first change of the block since that
 // began. Then the record must be durable before the data is written and the file's mu is released.
 func (fs *files) changed(f *file, off, n uint64) (wait bool) {
 	if n == 0 {
@@ -59,52 +58,70 @@ func (fs *files) changed(f *file, off, n uint64) (wait bool) {
 	return wait
 }
 
-// cut marks the checksums of all blocks from size on as invalid.
+// cut marks the stored checksums of all blocks from size on as invalid.
 func (fs *files) cut(f *file, size uint64) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	f.stale.add(size / sumBlock)
-	f.stale.from = min(f.stale.from, size/sumBlock)
+	if size%sumBlock != 0 {
+		f.stale.add(size / sumBlock)
+	}
+	f.stale.from = min(f.stale.from, (size+sumBlock-1)/sumBlock)
 }
 
-// sumsOf returns the checksums of blocks, 0 for those without a valid one, and whether any of the
-// blocks has a checksum on disk or will get one from the running checkpoint. Called with the file's
-// mu held.
-func (fs *files) sumsOf(ino Ino, f *file, from, to uint64) (sums []uint32, any bool, err error) {
+// sumsOf returns the checksums that blocks of the data file must have now, without postponed writes; 0 for those
+// that have none. Called with the file's mu held.
+func (fs *files) sumsOf(ino Ino, f *file, from, to uint64) ([]uint32, error) {
+	sums := make([]uint32, to-from)
 	fs.mu.Lock()
-	sums = make([]uint32, to-from)
-	look := false
 	for i := range sums {
-		b := from + uint64(i)
-		switch {
-		case f.stale.has(b): // even if the checkpoint computes its checksum: the write that made it stale has waited for its record
-		case f.closing.has(b):
-			any = true
-		default:
-			sums[i], look = 1, true
-		}
+		sums[i] = f.recent[from+uint64(i)]
 	}
+	uncut := max(from, min(to, f.stale.from, f.closing.from))
 	fs.mu.Unlock()
-	if !look {
-		return sums, any, nil
+	if !slices.Contains(sums[:uncut-from], 0) {
+		return sums, nil
 	}
+	stored, err := fs.storedSums(ino, f, from, uncut)
+	for i, sum := range stored {
+		sums[i] = cmp.Or(sums[i], sum)
+	}
+	return sums, err
+}
+
+// storedSums returns what the checksum file has for blocks, valid or not.
+func (fs *files) storedSums(ino Ino, f *file, from, to uint64) ([]uint32, error) {
+	sums := make([]uint32, to-from)
 	s, err := fs.sumFile(ino, f)
-	if err != nil {
-		return nil, false, err
+	if s == nil {
+		return sums, err
 	}
 	raw := make([]byte, len(sums)*sumLen)
-	if s != nil {
-		if _, err := s.ReadAt(raw, int64(from*sumLen)); err != nil && err != io.EOF {
-			return nil, false, err
-		}
+	if _, err := s.ReadAt(raw, int64(from*sumLen)); err != nil && err != io.EOF {
+		return nil, err
 	}
 	for i := range sums {
-		if sums[i] != 0 {
-			sums[i] = binary.BigEndian.Uint32(raw[i*sumLen:])
-			any = any || sums[i] != 0
+		sums[i] = binary.BigEndian.Uint32(raw[i*sumLen:])
+	}
+	return sums, nil
+}
+
+// mustLogFirst reports whether one of the blocks has a valid checksum on disk, or gets one from the running
+// checkpoint. Called with the file's mu held.
+func (fs *files) mustLogFirst(ino Ino, f *file, from, to uint64) (bool, error) {
+	var unchanged []uint64
+	fs.mu.Lock()
+	for b := from; b < to; b++ {
+		if !f.stale.has(b) { // else the write that made it stale has waited for its record
+			unchanged = append(unchanged, b)
 		}
 	}
-	return sums, any, nil
+	closing := slices.ContainsFunc(unchanged, f.closing.has)
+	fs.mu.Unlock()
+	if closing || len(unchanged) == 0 {
+		return closing, nil
+	}
+	stored, err := fs.storedSums(ino, f, from, to)
+	return err == nil && slices.ContainsFunc(unchanged, func(b uint64) bool { return stored[b-from] != 0 }), err
 }
 
 // sumFile returns the checksum file of a data file and keeps it open; nil if there is none.
@@ -151,8 +168,21 @@ func (fs *files) tempSums(ino Ino, f *file, create bool) (s *os.File, release fu
 	return s, func() { s.Close() }, err
 }
 
-// setSum durably replaces the checksum of a block that has one. Called with the file's mu held.
+// setSum replaces the checksum of a block wherever it has one: in memory, and durably on disk. Called with the file's mu held.
 func (fs *files) setSum(ino Ino, f *file, block uint64, sum uint32) error {
+	fs.mu.Lock()
+	if f.recent[block] != 0 {
+		f.recent[block] = sum
+	}
+	fs.mu.Unlock()
+	return fs.replaceStored(ino, f, block, sum)
+}
+
+// replaceStored is the part of setSum for the disk.
+func (fs *files) replaceStored(ino Ino, f *file, block uint64, sum uint32) error {
+	if stored, err := fs.storedSums(ino, f, block, block+1); err != nil || stored[0] == 0 || stored[0] == sum {
+		return err
+	}
 	s, err := fs.sumFile(ino, f)
 	if err != nil {
 		return err
@@ -165,12 +195,15 @@ func (fs *files) sumPath(ino Ino) string {
 	return filepath.Join(fs.sumDir, fmt.Sprintf("%02x", uint64(ino)%256), strconv.FormatUint(uint64(ino), 10))
 }
 
-// verify compares blocks with their checksums.
-func (fs *files) verify(ino Ino, from uint64, data []byte, sums []uint32) error {
+// readBlocks reads whole blocks, and compares them with their checksums.
+func (fs *files) readBlocks(ino Ino, f *file, size, from uint64, data []byte, sums []uint32) error {
+	if err := fs.fill(ino, f, size, from*sumBlock, data); err != nil {
+		return err
+	}
 	for i, sum := range sums {
 		if sum != 0 && sumOf(data[i*sumBlock:(i+1)*sumBlock]) != sum {
 			block := from + uint64(i)
-			return &damagedError{fs.damage(ino, block), block}
+			return &damagedError{fs.damage(ino, block), ino, block}
 		}
 	}
 	return nil
@@ -178,37 +211,51 @@ func (fs *files) verify(ino Ino, from uint64, data []byte, sums []uint32) error 
 
 // guard is called before a write of n bytes at off is logged, with the file's mu held. It reports
 // whether the record must be durable before the data is written; if a checkpoint begins in between,
-// changed reports that. It verifies the blocks that are overwritten in part, because otherwise
-// their next checksum would make existing damage look valid.
+// changed reports that. It verifies the blocks that are overwritten in part, so that they can be repaired first.
 func (fs *files) guard(ino Ino, f *file, size, off, n uint64) (wait bool, err error) {
 	from, to := span(off, n)
 	if n == 0 || from*sumBlock >= size { // a block after the end has no checksum, or a durable record has cut it off
 		return false, nil
 	}
-	_, wait, err = fs.sumsOf(ino, f, from, to)
-	if err != nil || !wait {
-		return wait, err
+	err = fs.verifyKept(ino, f, size, off, n)
+	if isDamage(err) && len(f.later) > 0 { // they may replace the block
+		if err = fs.settle(ino, f, true); err == nil {
+			err = fs.verifyKept(ino, f, size, off, n)
+		}
 	}
-	var b [1]byte
-	if off%sumBlock != 0 {
-		err = fs.read(ino, f, size, from*sumBlock, b[:])
+	if err != nil {
+		return false, err
 	}
-	if end := off + n; err == nil && end%sumBlock != 0 && end < size {
-		err = fs.read(ino, f, size, end, b[:])
-	}
-	return wait, err
+	return fs.mustLogFirst(ino, f, from, to)
 }
 
-// updateSums computes the checksums of the blocks that had changed when the checkpoint began. h is
-// the data file, or nil if there is none. The caller syncs the directory.
-func (fs *files) updateSums(ino Ino, f *file, h *os.File) error {
+// verifyKept verifies the blocks of which a write of n bytes at off keeps a part, n > 0. Called with the file's mu held.
+func (fs *files) verifyKept(ino Ino, f *file, size, off, n uint64) error {
+	from, to := span(off, n)
+	for _, b := range slices.Compact([]uint64{from, to - 1}) {
+		if !keeps(b, size, off, off+n) {
+			continue
+		}
+		sums, err := fs.sumsOf(ino, f, b, b+1)
+		if err == nil && sums[0] != 0 {
+			err = fs.readBlocks(ino, f, size, b, make([]byte, sumBlock), sums)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// storeSums writes the checksums of the blocks that had changed when the checkpoint began. The caller syncs the directory.
+func (fs *files) storeSums(ino Ino, f *file) error {
 	fs.mu.Lock()
-	closing := f.closing
+	closing, any := f.closing, len(f.recent) > 0 && f.freed == 0
 	fs.mu.Unlock()
 	if closing.empty() {
 		return nil
 	}
-	s, release, err := fs.tempSums(ino, f, h != nil && len(closing.single) > 0)
+	s, release, err := fs.tempSums(ino, f, any)
 	if err != nil || s == nil {
 		return err
 	}
@@ -218,42 +265,28 @@ func (fs *files) updateSums(ino Ino, f *file, h *os.File) error {
 			return err
 		}
 	}
-	buf := buffer.Get(sumBlocks * sumBlock)
-	defer buffer.Free(buf)
 	for first, n := range closing.runs() {
-		raw, err := fs.sumRun(f, h, first, buf[:n*sumBlock])
-		if err != nil {
-			return err
-		}
-		if _, err := s.WriteAt(raw, int64(first*sumLen)); err != nil {
+		if err := fs.storeRun(f, s, first, n); err != nil {
 			return err
 		}
 	}
 	return s.Sync()
 }
 
-// sumRun reads consecutive blocks to data and returns their checksums. Blocks may have changed again since
+// storeRun writes the checksums of n consecutive blocks to s. Blocks may have changed again since
 // the checkpoint began; then the log shows after a crash that the checksum is invalid, because
 // those writes waited for their records before they changed the file.
-func (fs *files) sumRun(f *file, h *os.File, from uint64, data []byte) ([]byte, error) {
-	f.mu.RLock()
+func (fs *files) storeRun(f *file, s *os.File, from uint64, n int) error {
+	f.mu.RLock() // against setSum
 	defer f.mu.RUnlock()
-	n := len(data) / sumBlock
-	raw := make([]byte, n*sumLen)
-	if h == nil {
-		return raw, nil
+	raw := make([]byte, 0, n*sumLen)
+	fs.mu.Lock()
+	for i := range uint64(n) {
+		raw = binary.BigEndian.AppendUint32(raw, f.recent[from+i])
 	}
-	got, err := h.ReadAt(data, int64(from*sumBlock))
-	if err != nil && err != io.EOF {
-		return nil, err
-	}
-	clear(data[got:])
-	for i := range n {
-		if i*sumBlock < got {
-			binary.BigEndian.PutUint32(raw[i*sumLen:], sumOf(data[i*sumBlock:(i+1)*sumBlock]))
-		}
-	}
-	return raw, nil
+	fs.mu.Unlock()
+	_, err := s.WriteAt(raw, int64(from*sumLen))
+	return err
 }
 
 // checkSumsLSN deletes the checksums at the start unless they are valid for the table's LSN.

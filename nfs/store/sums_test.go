@@ -266,7 +266,7 @@ func TestChecksumsAfterADowngradeAreInvalid(t *testing.T) {
 	}
 }
 
-// While a checkpoint computes the checksum of a block, the next write to it must wait for its log
+// While a checkpoint stores the checksum of a block, the next write to it must wait for its log
 // record.
 func TestWriteDuringACheckpointIsLoggedFirst(t *testing.T) {
 	v, ino, _ := filled(t, t.TempDir())
@@ -292,7 +292,7 @@ func TestWriteDuringACheckpointIsLoggedFirst(t *testing.T) {
 	}
 }
 
-// After guard has found that a block has changed already, a checkpoint begins to compute its
+// After guard has found that a block has changed already, a checkpoint begins to store its
 // checksum before the record is logged.
 func TestCheckpointBetweenGuardAndRecord(t *testing.T) {
 	dir := t.TempDir()
@@ -506,7 +506,7 @@ func TestDamageIsMendedFromAnotherCopy(t *testing.T) {
 	if _, _, _, err := v.Read(ino, 0, got); !errors.Is(err, syscall.EIO) {
 		t.Fatal(err)
 	}
-	if v.Mend(ino) {
+	if v.Mend(readBlock(v, ino, 0)) {
 		t.Error("repaired with other data")
 	}
 }

@@ -73,6 +73,13 @@ func (fs *files) giveBack(f *file, synced bool) {
 		f.dirty = true
 	}
 	f.closing, f.taken = noBlocks(), false
+	all := f.recent
+	f.recent = map[uint64]uint32{} // to delete from a map frees no memory
+	for b, sum := range all {
+		if f.stale.has(b) {
+			f.recent[b] = sum
+		}
+	}
 }
 
 // syncDirs returns errors that stop the volume, even if the cause is a full disk: a later fsync may not write the same.
@@ -110,7 +117,7 @@ func (fs *files) syncFile(ino Ino, f *file) error {
 	if h == nil { // closed or freed meanwhile
 		h, err = os.OpenFile(fs.path(ino), os.O_RDWR, 0)
 		if errors.Is(err, os.ErrNotExist) {
-			return fs.updateSums(ino, f, nil)
+			return fs.storeSums(ino, f)
 		}
 		if err != nil {
 			return err
@@ -120,7 +127,7 @@ func (fs *files) syncFile(ino Ino, f *file) error {
 	if err := h.Sync(); err != nil {
 		return fmt.Errorf("sync a data file: %w", fatal{err}) // a later fsync may not write this data
 	}
-	return fs.updateSums(ino, f, h)
+	return fs.storeSums(ino, f)
 }
 
 // syncTree makes a directory durable, with all that is below it.

@@ -31,7 +31,7 @@ const (
 	// longLog times the usual size before.
 	checkpointPause = time.Second
 	longLog         = 4
-	// checkpointEvery is the maximum time between a write and the next checkpoint, which computes its
+	// checkpointEvery is the maximum time between a write and the next checkpoint, which stores its
 	// checksum.
 	checkpointEvery = 5 * time.Minute
 	maxFileSize     = 1 << 42 // below the limit of ext4 with 4 KiB blocks
@@ -70,8 +70,7 @@ type Volume struct {
 	checkpointing sync.Mutex   // held during one; locked before all others
 	replayed      atomic.Int64 // about the bytes of log from before Open, until the first checkpoint
 
-	lostAt      atomic.Uint64 // no block with sumLost has changed after this LSN
-	summedAt    atomic.Uint64 // nor one with another checksum after this
+	summedAt    atomic.Uint64 // no block with a valid stored checksum has changed after this LSN
 	scrub       scrubState
 	damageLines damageLines
 
