@@ -168,8 +168,8 @@ func (fs *files) damagedBlocks(f *file) []uint64 {
 }
 
 // Mend repairs the damage that has caused an error of a read or a change, with the block of another copy. It reports
-// whether the call should be repeated: false for nil and for other errors.
-func (v *Volume) Mend(cause error) (mended bool) {
+// whether the call should be repeated: false for nil and for other errors. It waits for the log and for other nodes.
+func (v *Volume) Mend(cause error) (retry bool) {
 	if cause == nil {
 		return false
 	}
@@ -185,7 +185,7 @@ func (v *Volume) Mend(cause error) (mended bool) {
 	return false
 }
 
-// isDamaged reads a block.
+// isDamaged reads a block again. It is false after other errors, such as that of a removed file.
 func (v *Volume) isDamaged(ino Ino, block uint64) bool {
 	_, _, _, err := v.readWith(ino, block*sumBlock, make([]byte, 1), v.files.check)
 	return isDamage(err)
