@@ -18,6 +18,7 @@ import (
 	"strings"
 	"syscall"
 
+	"appliance/nfs/buffer"
 	"appliance/nfs/proto"
 )
 
@@ -228,7 +229,8 @@ func (fs *files) restore(ino Ino, r io.Reader) error {
 	if err != nil {
 		return err
 	}
-	buf := make([]byte, 256*sumBlock)
+	buf := buffer.Get(256 * sumBlock)
+	defer buffer.Free(buf)
 	for err == nil {
 		var n int
 		n, err = io.ReadFull(r, buf)
@@ -290,10 +292,7 @@ func (fs *files) newData(ino Ino) (*NewData, error) {
 	if d.sums, err = createFile(fs.sumPath(ino)); err != nil {
 		return nil, errors.Join(err, data.Close())
 	}
-	if d.had, err = data.Seek(0, io.SeekEnd); err == nil {
-		err = d.sums.Truncate(0)
-	}
-	if err != nil {
+	if d.had, err = data.Seek(0, io.SeekEnd); err != nil {
 		return nil, errors.Join(err, data.Close(), d.sums.Close())
 	}
 	return d, nil
@@ -305,25 +304,31 @@ var zeroBlock [sumBlock]byte
 // there says that the file has the data at this place already, so that only its checksums are written.
 func (d *NewData) Put(p []byte, there bool) error {
 	var sums []byte
-	for ; len(p) > 0; p = p[min(len(p), sumBlock):] {
-		block, sum := p[:min(len(p), sumBlock)], uint32(0)
-		if len(block) == sumBlock {
-			sum = sumOf(block)
-		} else {
-			whole := zeroBlock
-			copy(whole[:], block)
-			sum = sumOf(whole[:])
-		}
-		sums = binary.BigEndian.AppendUint32(sums, sum)
-		if !there && (d.size < d.had || !bytes.Equal(block, zeroBlock[:len(block)])) {
-			if _, err := d.data.WriteAt(block, d.size); err != nil {
+	from := 0 // p[from:at] is still to be written, with one system call
+	for at := 0; at < len(p); at += sumBlock {
+		block := p[at:min(len(p), at+sumBlock)]
+		sums = binary.BigEndian.AppendUint32(sums, sumOfPadded(block))
+		if there || d.size+int64(at) >= d.had && bytes.Equal(block, zeroBlock[:len(block)]) {
+			if _, err := d.data.WriteAt(p[from:at], d.size+int64(from)); err != nil {
 				return err
 			}
+			from = at + len(block)
 		}
-		d.size += int64(len(block))
 	}
+	if _, err := d.data.WriteAt(p[from:], d.size+int64(from)); err != nil {
+		return err
+	}
+	d.size += int64(len(p))
 	_, err := d.sums.Write(sums)
 	return err
+}
+
+// sumOfPadded is sumOf for a block that may be the short one at the end of a file.
+func sumOfPadded(block []byte) uint32 {
+	if len(block) < sumBlock {
+		block = slices.Concat(block, zeroBlock[len(block):])
+	}
+	return sumOf(block)
 }
 
 // Close ends the file here. It is durable after FinishCopy, which syncs many at once; a large one is at once, so that the
@@ -334,7 +339,8 @@ func (d *NewData) Close() error {
 	if err == nil && d.size >= large {
 		err = d.data.Sync()
 	}
-	return errors.Join(err, d.data.Close(), d.sums.Close())
+	blocks := (d.size + sumBlock - 1) / sumBlock // not cut at the beginning: ext4 would flush each file that was emptied
+	return errors.Join(err, d.sums.Truncate(blocks*sumLen), d.data.Close(), d.sums.Close())
 }
 
 // OpenData opens the data file of an inode in the volume in dir, to compare it. The volume may be open if nobody

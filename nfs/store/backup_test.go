@@ -2,12 +2,17 @@ package store
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"math"
+	"math/rand/v2"
+	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 	"testing"
 )
 
@@ -154,5 +159,62 @@ func TestRestoredVolumeBeginsWithItsOwnEpochs(t *testing.T) {
 			t.Errorf("in term %d: again %v, at %+v, %v, %v", term, again, restored.Position(), err, old)
 		}
 		restored.Close()
+	}
+}
+
+// withHoles returns up to 40 blocks, of which about half are zeros. The last one may be short.
+func withHoles(rng *rand.Rand) (data []byte) {
+	for range 1 + rng.IntN(40) {
+		data = append(data, bytes.Repeat([]byte{byte(rng.IntN(2) * rng.IntN(256))}, sumBlock)...)
+	}
+	return data[:len(data)-rng.IntN(2)*rng.IntN(sumBlock)]
+}
+
+// Nothing is left of an earlier attempt, neither data nor checksums, whether that was longer or shorter.
+func TestNewDataOverAnEarlierAttempt(t *testing.T) {
+	rng, dir := rand.New(rand.NewPCG(1, 2)), t.TempDir()
+	for round := range 200 {
+		ino, data := Ino(round/4), withHoles(rng)
+		d, err := CreateData(dir, ino)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for piece := range slices.Chunk(data, (1+rng.IntN(8))*sumBlock) {
+			err = errors.Join(err, d.Put(piece, false))
+		}
+		if err := errors.Join(err, d.Close()); err != nil {
+			t.Fatal(err)
+		}
+		var sums []byte
+		for block := range slices.Chunk(data, sumBlock) {
+			sums = binary.BigEndian.AppendUint32(sums, sumOf(append(block, zeroBlock[len(block):]...)))
+		}
+		for path, want := range map[string][]byte{newFiles(dir).path(ino): data, newFiles(dir).sumPath(ino): sums} {
+			if got, err := os.ReadFile(path); err != nil || !bytes.Equal(got, want) {
+				t.Fatalf("round %d: %s differs, with %d of %d bytes: %v", round, path, len(got), len(want), err)
+			}
+		}
+	}
+}
+
+func TestRestoredZerosTakeNoSpace(t *testing.T) {
+	dir, data := t.TempDir(), make([]byte, 4<<20)
+	data[0], data[3<<19], data[len(data)-1] = 1, 2, 3
+	if err := RestorePart(dir, dataName(7), bytes.NewReader(data)); err != nil {
+		t.Fatal(err)
+	}
+	var st syscall.Stat_t
+	if err := syscall.Stat(newFiles(dir).path(7), &st); err != nil || st.Blocks*512 > 1<<19 {
+		t.Errorf("three blocks take %d bytes: %v", st.Blocks*512, err)
+	}
+}
+
+func BenchmarkRestoreLargeFile(b *testing.B) {
+	data := bytes.Repeat([]byte{1}, 128<<20)
+	b.SetBytes(int64(len(data)))
+	for b.Loop() {
+		if err := RestorePart(b.TempDir(), dataName(7), bytes.NewReader(data)); err != nil {
+			b.Fatal(err)
+		}
 	}
 }
