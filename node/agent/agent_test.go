@@ -19,6 +19,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/raft/command"
@@ -121,9 +122,9 @@ func (m mounted) MountNFS(ctx context.Context, source string) (string, error) {
 	return string(m), m.Ping(ctx, source)
 }
 
-// Ping does as if a server with this name was away.
+// Ping does as if a server with this name was away, and all are while the directory has such a file.
 func (m mounted) Ping(_ context.Context, source string) error {
-	if strings.HasPrefix(source, "away:") {
+	if _, err := os.Stat(string(m) + "/away"); err == nil || strings.HasPrefix(source, "away:") {
 		return errors.New("waiting for the NFS server of " + source)
 	}
 	return nil
@@ -245,6 +246,35 @@ func TestTaskWaitsForAnNFSServer(t *testing.T) {
 	if got := p.cause(t.Context(), model.Check{Type: "tcp"}, errors.New("timeout")); got.why != "waiting for files:/a" {
 		t.Errorf("the failed check says %q", got.why)
 	}
+}
+
+func TestRunningTaskReportsItsNFSServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t)
+		b.start()
+		b.app(model.AppSpec{Image: "web:1", Volumes: []model.VolumeMount{{NFS: "files:/photos", Path: "/photos"}}})
+		b.place("web.1")
+		b.state("web.1", model.TaskRunning)
+		after := func(change error, reason, message string) {
+			t.Helper()
+			time.Sleep(2 * nfsCheck)
+			task := b.task("web.1")
+			if change != nil || !task.Ready(false) || task.Status.Reason != reason || task.Status.Message != message {
+				t.Fatalf("%+v, %v", task.Status, change)
+			}
+			time.Sleep(5 * nfsCheck)
+			if now := b.task("web.1").Status; now.Seq != task.Status.Seq {
+				t.Fatalf("reported again: %+v", now)
+			}
+		}
+		const waiting = "waiting for the NFS server of files:/photos"
+		after(nil, "", "")
+		after(os.Mkdir(b.dir+"/away", 0o700), model.ReasonNFSAway, waiting)
+		b.stop()
+		b.start()
+		after(nil, model.ReasonNFSAway, waiting)
+		after(os.Remove(b.dir+"/away"), "", "")
+	})
 }
 
 func TestTaskThatHasLostAVolumeFails(t *testing.T) {

@@ -233,6 +233,9 @@ func (w *worker) supervise(ctx context.Context) (runtime.Exit, error) {
 	if claims := w.a.claims(&w.task, &w.spec); w.a.cfg.Volumes != nil && slices.ContainsFunc(claims, func(c model.Claim) bool { return !c.Local }) {
 		wg.Go(func() { w.watchMounts(probing, claims) })
 	}
+	if slices.ContainsFunc(w.spec.Volumes, func(m model.VolumeMount) bool { return m.NFS != "" }) {
+		wg.Go(func() { w.watchNFS(probing) })
+	}
 	select {
 	case o := <-ended:
 		return o.exit, o.err
@@ -280,6 +283,30 @@ func (w *worker) watchMounts(ctx context.Context, claims []model.Claim) {
 				return
 			}
 		}
+	}
+}
+
+// nfsCheck is the time between two connections to the NFS servers of a task.
+const nfsCheck = 30 * time.Second
+
+// watchNFS reports an NFS server outside of the cluster while it is away, since the app may have no check that notices.
+// That changes neither the task's health nor the message of a check.
+func (w *worker) watchNFS(ctx context.Context) {
+	for sleep.For(ctx, sleep.Next(nfsCheck)) == nil {
+		why := w.waits(ctx)
+		w.setIf(func(st *model.TaskStatus) bool {
+			switch {
+			case ctx.Err() != nil || st.State != model.TaskRunning:
+				return false
+			case why != "" && st.Message == "":
+				st.Message, st.Reason = why, model.ReasonNFSAway
+			case why == "" && st.Reason == model.ReasonNFSAway:
+				st.Message, st.Reason = "", ""
+			default:
+				return false
+			}
+			return true
+		})
 	}
 }
 
@@ -434,10 +461,17 @@ func (w *worker) finish(state model.TaskState, why string, code *int) {
 // set changes the status, saves it and then reports it, so that a restarted
 // agent never reports an older status than before.
 func (w *worker) set(change func(*model.TaskStatus)) {
+	w.setIf(func(st *model.TaskStatus) bool { change(st); return true })
+}
+
+// setIf is set, but does nothing if change returns false.
+func (w *worker) setIf(change func(*model.TaskStatus) bool) {
 	w.saving <- struct{}{}
 	defer func() { <-w.saving }()
 	st := w.status
-	change(&st)
+	if !change(&st) {
+		return
+	}
 	st.Seq, st.At, st.UUID = st.Seq+1, w.a.cfg.Now(), uuid.NewString()
 	st.Container = containerID(w.task.ID)
 	if st.State != w.status.State || st.State.Terminal() {

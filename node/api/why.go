@@ -85,6 +85,10 @@ func explain(snap *state.Snapshot, a *model.App, now time.Time) *Why {
 	if completed > 0 {
 		counted, all = fmt.Sprintf("%d of %d instances have completed", completed, a.Instances), "all instances have completed"
 	}
+	if i := slices.IndexFunc(out.Failed, waitsForNFS); i >= 0 && out.Healthy {
+		cause, fix, _ := strings.Cut(out.Failed[i].Status.Message, "; ")
+		all, out.Fix = fmt.Sprintf("%s, but %s is %s", all, out.Failed[i].ID, cause), fix
+	}
 	switch {
 	case out.Healthy && out.FailedDeployment != nil:
 		d := out.FailedDeployment
@@ -114,6 +118,8 @@ func explain(snap *state.Snapshot, a *model.App, now time.Time) *Why {
 	}
 	return out
 }
+
+func waitsForNFS(t TaskView) bool { return t.Status.Reason == model.ReasonNFSAway }
 
 func (w *Why) noPlace(snap *state.Snapshot, a *model.App, now time.Time) {
 	w.Summary, w.Next = NoPlace(w.Waiting.Tasks), "appliance nodes"

@@ -39,6 +39,15 @@ func TestWhyHasTheCauseAndAFix(t *testing.T) {
 	}
 }
 
+func TestWhyOfAReadyInstanceWithoutItsNFSServer(t *testing.T) {
+	w := newFixture(t).why(t, func(st *model.TaskStatus) {
+		st.Reason, st.Message = model.ReasonNFSAway, "waiting for the NFS server of files:/a; check that it runs"
+	})
+	if w.Summary != "all instances are ready, but t1 is waiting for the NFS server of files:/a" || w.Fix != "check that it runs" {
+		t.Errorf("%+v", w)
+	}
+}
+
 // A server that ends with the exit code 0 has failed, too; a program that runs once has not.
 func TestWhyOfAnInstanceThatHasEnded(t *testing.T) {
 	h := newFixture(t)

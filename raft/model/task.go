@@ -96,6 +96,10 @@ type TaskStatus struct {
 // with an error, or listens on another port. Waiting will hardly change that.
 const ReasonWrongAnswer = "REASON_TASK_HEALTH_CHECK_STATUS_UPDATED"
 
+// ReasonNFSAway is the Reason of a running task whose node cannot reach an NFS server outside of the cluster that the task
+// has mounted. The task may be ready nevertheless.
+const ReasonNFSAway = "REASON_NFS_SERVER_AWAY"
+
 // Unreachable reports whether the task's node is down and the task not declared
 // lost yet.
 func (t *Task) Unreachable() bool { return t.Live() && !t.UnreachableAt.IsZero() }
