@@ -96,7 +96,7 @@ func (t *test) startLab(ctx context.Context) error {
 	const script = `set -e
 rm -rf $1/share
 mkdir -p $1/share/bin $1/share/vagrant/.join
-cp bin/appliance bin/vm/* $1/share/bin
+cp bin/appliance bin/notejam bin/vm/* $1/share/bin
 cp vagrant/provision.sh $1/share/vagrant
 printf '%s\n' "$2" >$1/share/vagrant/.join/agent
 truncate -s 256M $1/share.img

@@ -60,7 +60,7 @@ func (g *guest) provision(ctx context.Context, shared, role, first string) error
 	return err
 }
 
-// firstMaster makes the machine a cluster of its own, which makes backups at fixed times, and removes it.
+// firstMaster makes the machine a cluster of its own, which uses another NFS server and makes backups, and removes it.
 func (t *test) firstMaster(ctx context.Context, g *guest) error {
 	// The first master writes tokens into the folder.
 	if _, err := g.run(ctx, "cp -r /vagrant /srv && rm -r /srv/vagrant/vagrant/.join"); err != nil {
@@ -70,6 +70,9 @@ func (t *test) firstMaster(ctx context.Context, g *guest) error {
 		return err
 	}
 	t.say("%s: provision.sh has made a cluster", g.name)
+	if err := t.externalServer(ctx, g); err != nil {
+		return err
+	}
 	for _, step := range []struct{ command, what string }{
 		{"systemctl is-enabled appliance && systemctl show -p Delegate --value appliance | grep yes && appliance kv put before backup", "the unit is enabled and has its own control groups"},
 		{"echo secret123 >/root/password && mkdir /var/backup && appliance backup schedule /var/backup --at hourly --keep 3 --password-file /root/password", "appliance backup schedule has made the first backup"},
