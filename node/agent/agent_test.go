@@ -277,6 +277,25 @@ func TestRunningTaskReportsItsNFSServer(t *testing.T) {
 	})
 }
 
+func TestNFSServerAndOtherMessages(t *testing.T) {
+	for name, c := range map[string]struct {
+		checked                    bool
+		reason, message, why, want string
+	}{
+		"a check fails":       {true, "", "status 500", "a:/x: refused", "status 500"},
+		"checks pass":         {true, "", "", "a:/x: refused", "a:/x: refused"},
+		"restarted":           {false, "", "restarted", "", "restarted"},
+		"restarted, and away": {false, "", "restarted", "a:/x: refused", "a:/x: refused"},
+		"another error":       {true, model.ReasonNFSAway, "a:/x: refused", "a:/x: timeout", "a:/x: refused"},
+		"another server":      {true, model.ReasonNFSAway, "a:/x: refused", "b:/x: refused", "b:/x: refused"},
+	} {
+		st := model.TaskStatus{Reason: c.reason, Message: c.message}
+		if changed := noteNFS(&st, c.why, c.checked); st.Message != c.want || changed != (c.want != c.message) {
+			t.Errorf("%s: %q, changed: %v", name, st.Message, changed)
+		}
+	}
+}
+
 func TestTaskThatHasLostAVolumeFails(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)

@@ -114,7 +114,7 @@ func (w *worker) startAgain(ctx context.Context, eng restarter, r *restarts) boo
 	why := fmt.Sprintf("restarted by its node, for the %s time, while no master answered", ordinal(r.count))
 	w.log.Info("task", "state", model.TaskRunning, "why", why)
 	w.set(func(st *model.TaskStatus) {
-		st.StartedAt, st.Message, st.Healthy, st.IP = now, why, nil, w.eng.ip(ctx)
+		st.StartedAt, st.Message, st.Reason, st.Healthy, st.IP = now, why, "", nil, w.eng.ip(ctx)
 	})
 	return true
 }

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -246,7 +247,7 @@ func (w *worker) supervise(ctx context.Context) (runtime.Exit, error) {
 	endProbes()
 	if last.State != model.TaskKilling { // else an earlier process of this node has begun to stop it
 		last.At = w.a.cfg.Now()
-		w.set(func(st *model.TaskStatus) { st.State, st.Message = model.TaskKilling, w.stopWhy })
+		w.set(func(st *model.TaskStatus) { st.State, st.Message, st.Reason = model.TaskKilling, w.stopWhy, "" })
 	}
 	w.drain(ctx, last.At)
 	if ctx.Err() != nil {
@@ -295,19 +296,25 @@ func (w *worker) watchNFS(ctx context.Context) {
 	for sleep.For(ctx, sleep.Next(nfsCheck)) == nil {
 		why := w.waits(ctx)
 		w.setIf(func(st *model.TaskStatus) bool {
-			switch {
-			case ctx.Err() != nil || st.State != model.TaskRunning:
-				return false
-			case why != "" && st.Message == "":
-				st.Message, st.Reason = why, model.ReasonNFSAway
-			case why == "" && st.Reason == model.ReasonNFSAway:
-				st.Message, st.Reason = "", ""
-			default:
-				return false
-			}
-			return true
+			return ctx.Err() == nil && st.State == model.TaskRunning && noteNFS(st, why, len(w.spec.Checks) > 0)
 		})
 	}
+}
+
+// noteNFS records a result of waits, and reports whether that has changed the status.
+func noteNFS(st *model.TaskStatus, why string, checked bool) bool {
+	noted := st.Reason == model.ReasonNFSAway
+	was, _, _ := strings.Cut(st.Message, ": ") // names the server; the rest may differ with each attempt
+	is, _, _ := strings.Cut(why, ": ")
+	switch {
+	case noted && was == is, !noted && why == "", !noted && checked && st.Message != "":
+		return false
+	case why == "":
+		st.Message, st.Reason = "", ""
+	default:
+		st.Message, st.Reason = why, model.ReasonNFSAway
+	}
+	return true
 }
 
 // replaceable reports whether ending an unhealthy task would help. It would not

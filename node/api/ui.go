@@ -168,7 +168,7 @@ func (s *Server) fillApp(r *http.Request, snap *state.Snapshot, p *page) error {
 	if rel := state.Releases.Get(snap, model.ReleaseKey(a.ID, a.Release)); rel != nil && s.Authorize(r, readApps(a.Env)) == nil {
 		p.Env = model.MaskedEnv(rel.Spec.Env)
 	}
-	if why := s.explained(r, snap, a); !why.Healthy || why.FailedDeployment != nil {
+	if why := s.explained(r, snap, a); !why.Healthy || why.Fix != "" || why.FailedDeployment != nil {
 		p.Why = why
 	}
 	slices.Reverse(p.App.Tasks)

@@ -75,6 +75,9 @@ func explain(snap *state.Snapshot, a *model.App, now time.Time) *Why {
 			continue
 		}
 		out.Failed = append(out.Failed, v)
+		if t.Status.Reason == model.ReasonNFSAway && (v.Ready || t.Unreachable()) {
+			continue // that is not why instances are missing
+		}
 		if t.Release == a.Release && (failed == nil || t.ModifyIndex > failed.ModifyIndex) {
 			failed = t
 		}
@@ -119,7 +122,7 @@ func explain(snap *state.Snapshot, a *model.App, now time.Time) *Why {
 	return out
 }
 
-func waitsForNFS(t TaskView) bool { return t.Status.Reason == model.ReasonNFSAway }
+func waitsForNFS(t TaskView) bool { return t.Status.Reason == model.ReasonNFSAway && !t.Unreachable() }
 
 func (w *Why) noPlace(snap *state.Snapshot, a *model.App, now time.Time) {
 	w.Summary, w.Next = NoPlace(w.Waiting.Tasks), "appliance nodes"

@@ -40,11 +40,21 @@ func TestWhyHasTheCauseAndAFix(t *testing.T) {
 }
 
 func TestWhyOfAReadyInstanceWithoutItsNFSServer(t *testing.T) {
-	w := newFixture(t).why(t, func(st *model.TaskStatus) {
+	h := newFixture(t)
+	w := h.why(t, func(st *model.TaskStatus) {
 		st.Reason, st.Message = model.ReasonNFSAway, "waiting for the NFS server of files:/a; check that it runs"
 	})
 	if w.Summary != "all instances are ready, but t1 is waiting for the NFS server of files:/a" || w.Fix != "check that it runs" {
 		t.Errorf("%+v", w)
+	}
+	h.call(t, "POST", "/scale", `{"app": "/test/web", "instances": 2}`, nil)
+	if h.call(t, "GET", "/why?app=/test/web", "", &w); w.Summary != "1 of 2 instances are ready" {
+		t.Errorf("with an instance that is missing for another reason: %+v", w)
+	}
+	raiseLevel(h)
+	h.Must(&command.SetNodeStatus{Node: "id-ms1", Status: model.NodeDown, At: time.Now()})
+	if h.call(t, "GET", "/why?app=/test/web", "", &w); !strings.Contains(w.Summary, "1 cannot be reached") {
+		t.Errorf("after the loss of its node: %+v", w)
 	}
 }
 
