@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"os"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -266,57 +265,6 @@ func (w *worker) supervise(ctx context.Context) (runtime.Exit, error) {
 	}
 }
 
-// mountCheck is the time between two looks at the volumes of a task.
-const mountCheck = 5 * time.Second
-
-// watchMounts ends the task if it has lost a volume: only a new container can get it again, and the app may have no check
-// that notices.
-func (w *worker) watchMounts(ctx context.Context, claims []model.Claim) {
-	pid := 0
-	for sleep.For(ctx, sleep.Next(mountCheck)) == nil {
-		if pid == 0 {
-			st, _ := w.a.cfg.Runtime.Inspect(ctx, containerID(w.task.ID)) // or the next time
-			pid = st.Pid
-		}
-		for _, c := range claims {
-			if w.a.cfg.Volumes.MountLost(c.Volume, pid) {
-				w.fail("it has lost volume " + c.Volume + ": the process that mounts it on this node has ended")
-				return
-			}
-		}
-	}
-}
-
-// nfsCheck is the time between two connections to the NFS servers of a task.
-const nfsCheck = 30 * time.Second
-
-// watchNFS reports an NFS server outside of the cluster while it is away, since the app may have no check that notices.
-// That changes neither the task's health nor the message of a check.
-func (w *worker) watchNFS(ctx context.Context) {
-	for sleep.For(ctx, sleep.Next(nfsCheck)) == nil {
-		why := w.waits(ctx)
-		w.setIf(func(st *model.TaskStatus) bool {
-			return ctx.Err() == nil && st.State == model.TaskRunning && noteNFS(st, why, len(w.spec.Checks) > 0)
-		})
-	}
-}
-
-// noteNFS records a result of waits, and reports whether that has changed the status.
-func noteNFS(st *model.TaskStatus, why string, checked bool) bool {
-	noted := st.Reason == model.ReasonNFSAway
-	was, _, _ := strings.Cut(st.Message, ": ") // names the server; the rest may differ with each attempt
-	is, _, _ := strings.Cut(why, ": ")
-	switch {
-	case noted && was == is, !noted && why == "", !noted && checked && st.Message != "":
-		return false
-	case why == "":
-		st.Message, st.Reason = "", ""
-	default:
-		st.Message, st.Reason = why, model.ReasonNFSAway
-	}
-	return true
-}
-
 // replaceable reports whether ending an unhealthy task would help. It would not
 // while the cluster does not know its health, since nothing would replace it;
 // nor while all other instances of the app are unhealthy too, since then the
@@ -384,19 +332,6 @@ func (w *worker) drainLimit() time.Duration {
 		return drainDelay
 	}
 	return model.DefaultDrain
-}
-
-// waits names an NFS server outside of the cluster that does not answer, so that the task waits for it; "" if there is
-// none.
-func (w *worker) waits(ctx context.Context) string {
-	for _, m := range w.spec.Volumes {
-		if m.NFS != "" && w.a.cfg.Volumes != nil {
-			if err := w.a.cfg.Volumes.Ping(ctx, m.NFS); err != nil {
-				return message(err)
-			}
-		}
-	}
-	return ""
 }
 
 func (w *worker) grace() time.Duration { return w.spec.Settled().KillGrace.D() }

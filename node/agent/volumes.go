@@ -1,0 +1,74 @@
+package agent
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"appliance/raft/model"
+	"appliance/raft/sleep"
+)
+
+// mountCheck is the time between two looks at the volumes of a task.
+const mountCheck = 5 * time.Second
+
+// watchMounts ends the task if it has lost a volume: only a new container can get it again, and the app may have no check
+// that notices.
+func (w *worker) watchMounts(ctx context.Context, claims []model.Claim) {
+	pid := 0
+	for sleep.For(ctx, sleep.Next(mountCheck)) == nil {
+		if pid == 0 {
+			st, _ := w.a.cfg.Runtime.Inspect(ctx, containerID(w.task.ID)) // or the next time
+			pid = st.Pid
+		}
+		for _, c := range claims {
+			if w.a.cfg.Volumes.MountLost(c.Volume, pid) {
+				w.fail("it has lost volume " + c.Volume + ": the process that mounts it on this node has ended")
+				return
+			}
+		}
+	}
+}
+
+// nfsCheck is the time between two connections to the NFS servers of a task.
+const nfsCheck = 30 * time.Second
+
+// watchNFS reports an NFS server outside of the cluster while it is away, since the app may have no check that notices.
+// That changes neither the task's health nor the message of a check.
+func (w *worker) watchNFS(ctx context.Context) {
+	for sleep.For(ctx, sleep.Next(nfsCheck)) == nil {
+		why := w.waits(ctx)
+		w.setIf(func(st *model.TaskStatus) bool {
+			return ctx.Err() == nil && st.State == model.TaskRunning && noteNFS(st, why, len(w.spec.Checks) > 0)
+		})
+	}
+}
+
+// noteNFS records a result of waits, and reports whether that has changed the status. The message of a check stays.
+func noteNFS(st *model.TaskStatus, why string, hasChecks bool) bool {
+	noted := st.Reason == model.ReasonNFSAway
+	was, _, _ := strings.Cut(st.Message, ": ") // names the server; the rest may differ with each attempt
+	is, _, _ := strings.Cut(why, ": ")
+	switch {
+	case noted && was == is, !noted && why == "", !noted && hasChecks && st.Message != "":
+		return false
+	case why == "":
+		st.Message, st.Reason = "", ""
+	default:
+		st.Message, st.Reason = why, model.ReasonNFSAway
+	}
+	return true
+}
+
+// waits names an NFS server outside of the cluster that does not answer, so that the task waits for it; "" if there is
+// none.
+func (w *worker) waits(ctx context.Context) string {
+	for _, m := range w.spec.Volumes {
+		if m.NFS != "" && w.a.cfg.Volumes != nil {
+			if err := w.a.cfg.Volumes.Ping(ctx, m.NFS); err != nil {
+				return message(err)
+			}
+		}
+	}
+	return ""
+}
