@@ -47,6 +47,9 @@ func TestWhyOfAReadyInstanceWithoutItsNFSServer(t *testing.T) {
 	if w.Summary != "all instances are ready, but t1 is waiting for the NFS server of files:/a" || w.Fix != "check that it runs" {
 		t.Errorf("%+v", w)
 	}
+	if page := h.page("/ui/app/test/web").Body.String(); !strings.Contains(page, w.Summary) {
+		t.Errorf("the app's page does not say so:\n%s", page)
+	}
 	h.call(t, "POST", "/scale", `{"app": "/test/web", "instances": 2}`, nil)
 	if h.call(t, "GET", "/why?app=/test/web", "", &w); w.Summary != "1 of 2 instances are ready" {
 		t.Errorf("with an instance that is missing for another reason: %+v", w)
