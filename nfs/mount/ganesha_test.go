@@ -75,5 +75,5 @@ func BenchmarkKernelClient(b *testing.B) {
 	}
 	dirs := []string{mountGanesha(b), newVolume(b).mount(1)}
 	must(b, os.Chmod(filepath.Dir(filepath.Dir(dirs[0])), 0o755)) // initdb does not run as root
-	compare(b, allMeasures(), []string{"ganesha", "volume"}, dirs)
+	compare(b, allMeasures(), targets{}, []string{"ganesha", "volume"}, dirs)
 }
