@@ -166,15 +166,15 @@ func (a *app) printError(err error) {
 		return
 	}
 	if !errors.As(err, &e) {
-		fmt.Fprintln(a.errOut, "error:", err)
+		fmt.Fprintln(a.errOut, "error:", ui.Escape(err.Error()))
 		return
 	}
-	fmt.Fprintln(a.errOut, "error:", e.What)
+	fmt.Fprintln(a.errOut, "error:", ui.Escape(e.What))
 	if e.Why != "" {
-		fmt.Fprintln(a.errOut, "  why:", e.Why)
+		fmt.Fprintln(a.errOut, "  why:", ui.Escape(e.Why))
 	}
 	if e.Fix != "" {
-		fmt.Fprintln(a.errOut, "  fix:", e.Fix)
+		fmt.Fprintln(a.errOut, "  fix:", ui.Escape(e.Fix))
 	}
 }
 

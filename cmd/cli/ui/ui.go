@@ -6,9 +6,12 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strconv"
 	"strings"
 	"text/tabwriter"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"golang.org/x/term"
 )
@@ -24,25 +27,43 @@ func NewPrinter(w io.Writer) *Printer {
 	return &Printer{w: w, tab: tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)}
 }
 
-// Row writes one row of a table.
+// Row writes one row of a table. Its cells are escaped, also their tabs and line breaks.
 func (p *Printer) Row(cells ...any) {
 	for i, c := range cells {
 		if i > 0 {
 			fmt.Fprint(p.tab, "\t")
 		}
-		fmt.Fprint(p.tab, c)
+		fmt.Fprint(p.tab, escape(fmt.Sprint(c), ""))
 	}
 	fmt.Fprintln(p.tab)
 }
 
-// Line ends the table before it and writes a line of text.
+// Line ends the table before it and writes a line of text, see Escape.
 func (p *Printer) Line(format string, args ...any) {
 	_ = p.tab.Flush() // reported by Flush at the end
-	fmt.Fprintf(p.w, format+"\n", args...)
+	fmt.Fprintln(p.w, Escape(fmt.Sprintf(format, args...)))
 }
 
 // Flush writes what is buffered.
 func (p *Printer) Flush() error { return p.tab.Flush() }
+
+// Escape writes control characters, except for tabs and line breaks, and bytes that are not UTF-8 as Go does in strings:
+// \x1b. Apps choose the names of their files and the output of their checks, and must not control a terminal with them.
+func Escape(s string) string { return escape(s, "\t\n") }
+
+func escape(s, keep string) string {
+	var out strings.Builder
+	for len(s) > 0 {
+		r, n := utf8.DecodeRuneInString(s)
+		if r == utf8.RuneError && n == 1 || unicode.IsControl(r) && !strings.ContainsRune(keep, r) {
+			out.WriteString(strings.Trim(strconv.Quote(s[:n]), `"`))
+		} else {
+			out.WriteString(s[:n])
+		}
+		s = s[n:]
+	}
+	return out.String()
+}
 
 // Progress shows a block of lines that changes.
 type Progress struct {
@@ -68,7 +89,7 @@ func (p *Progress) Update(items []Item) {
 			fmt.Fprintf(p.w, "\x1b[%dA", p.lines)
 		}
 		for _, it := range items {
-			fmt.Fprintf(p.w, "\x1b[2K%s\n", it.Text)
+			fmt.Fprintf(p.w, "\x1b[2K%s\n", Escape(it.Text))
 		}
 		for range p.lines - len(items) {
 			fmt.Fprint(p.w, "\x1b[2K\n")
@@ -79,7 +100,7 @@ func (p *Progress) Update(items []Item) {
 	for _, it := range items {
 		if p.last[it.Key] != it.Text {
 			p.last[it.Key] = it.Text
-			fmt.Fprintln(p.w, it.Text)
+			fmt.Fprintln(p.w, Escape(it.Text))
 		}
 	}
 }
