@@ -79,7 +79,8 @@ is replaced only when the new one is complete, so there must be space for both.
 
 Owners (by number), permissions and modification times are kept; outside of a volume
 only root can keep owners. Not copied are extended attributes, setuid bits of files,
-pipes and devices; files with several names are copied once for each.`,
+pipes and devices; files with several names are copied once for each. Long runs of
+zeros become holes in the copy; an archive on standard output has them in full.`,
 		Example: "  appliance volumes cp uploads:/2026 backup\n  appliance volumes cp dump.sql pgdata:/\n  tar -C old -c . | appliance volumes cp - uploads:/",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			client, err := a.client()

@@ -85,13 +85,19 @@ type Tree interface {
 	Link(old, name string) error
 	Rename(old, name string) error
 	// Create opens a new regular file for writing. It fails if the name exists.
-	Create(name string, mode fs.FileMode) (io.WriteCloser, error)
+	Create(name string, mode fs.FileMode) (NewFile, error)
 	// Overwrite empties a regular file and opens it for writing.
-	Overwrite(name string) (io.WriteCloser, error)
+	Overwrite(name string) (NewFile, error)
 	// Sync returns when all changes are durable.
 	Sync() error
-	// SetInfo sets mode and modification time, except those of symbolic links, and the owner if uid is not negative.
+	// SetInfo sets the modification time, the mode unless it is of a symbolic link, and the owner if uid is not negative.
 	SetInfo(name string, info fs.FileInfo, uid, gid int) error
+}
+
+// NewFile is an empty file that is written from its beginning to its end. What is left out is a hole.
+type NewFile interface {
+	io.WriterAt
+	io.Closer
 }
 
 // Dir is the Tree of a directory of this machine.
@@ -131,12 +137,12 @@ func (d Dir) regular(name string, flags int) (*os.File, error) {
 func (d Dir) ReadLink(name string) (string, error) { return d.Readlink(name) }
 
 // Create implements Tree.
-func (d Dir) Create(name string, mode fs.FileMode) (io.WriteCloser, error) {
+func (d Dir) Create(name string, mode fs.FileMode) (NewFile, error) {
 	return d.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, mode)
 }
 
 // Overwrite implements Tree.
-func (d Dir) Overwrite(name string) (io.WriteCloser, error) {
+func (d Dir) Overwrite(name string) (NewFile, error) {
 	return d.regular(name, os.O_TRUNC|os.O_WRONLY)
 }
 
@@ -182,15 +188,15 @@ func (d Dir) SetInfo(name string, info fs.FileInfo, uid, gid int) error {
 			return &fs.PathError{Op: "chown", Path: name, Err: err}
 		}
 	}
-	if info.Mode()&fs.ModeSymlink != 0 {
-		return nil
-	}
 	modified, err := unix.TimeToTimespec(info.ModTime()) // os.Chtimes overflows after the year 2262
 	if err == nil {
 		err = unix.UtimesNano(self(f), []unix.Timespec{{Nsec: unix.UTIME_OMIT}, modified})
 	}
 	if err != nil {
 		return &fs.PathError{Op: "chtimes", Path: name, Err: err}
+	}
+	if info.Mode()&fs.ModeSymlink != 0 {
+		return nil
 	}
 	return os.Chmod(self(f), info.Mode())
 }
@@ -251,7 +257,7 @@ func ListTree(w io.Writer, tree Tree, name string) error {
 }
 
 func describe(tree Tree, name string, info fs.FileInfo) File {
-	f := File{Name: path.Base(name), Mode: info.Mode().String(), Size: info.Size(), Modified: info.ModTime()}
+	f := File{Name: path.Base(name), Mode: modeText(info.Mode()), Size: info.Size(), Modified: info.ModTime()}
 	if h, err := tar.FileInfoHeader(info, ""); err == nil { // it knows where the owner is
 		f.UID, f.GID = h.Uid, h.Gid
 	}
@@ -259,6 +265,25 @@ func describe(tree Tree, name string, info fs.FileInfo) File {
 		f.Link, _ = tree.ReadLink(name) // it may be removed by now
 	}
 	return f
+}
+
+var typeLetters = map[fs.FileMode]byte{fs.ModeDir: 'd', fs.ModeSymlink: 'l', fs.ModeNamedPipe: 'p', fs.ModeSocket: 's',
+	fs.ModeDevice: 'b', fs.ModeDevice | fs.ModeCharDevice: 'c'}
+
+// modeText returns a mode as ls(1) writes it.
+func modeText(m fs.FileMode) string {
+	text := []byte(m.Perm().String())
+	text[0] = cmp.Or(typeLetters[m.Type()], '-')
+	for i, bit := range []fs.FileMode{fs.ModeSetuid, fs.ModeSetgid, fs.ModeSticky} {
+		switch x := &text[3+3*i]; {
+		case m&bit == 0:
+		case *x == 'x':
+			*x = "sst"[i]
+		default:
+			*x = "SST"[i]
+		}
+	}
+	return string(text)
 }
 
 // packDir leaves out what is removed meanwhile, and sockets, pipes and devices, which are of no use elsewhere.

@@ -2,6 +2,7 @@ package shell
 
 import (
 	"archive/tar"
+	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"errors"
@@ -88,7 +89,7 @@ func (u *unpacker) file(name string, h *tar.Header, content io.Reader) error {
 			return about(name, u.fillEmpty(f, name, h, content))
 		}
 	}
-	var f io.WriteCloser
+	var f NewFile
 	create := func(at string) (err error) {
 		f, err = u.tree.Create(at, fs.FileMode(h.Mode).Perm())
 		return err
@@ -113,7 +114,7 @@ func (u *unpacker) file(name string, h *tar.Header, content io.Reader) error {
 
 // fillEmpty writes a file in place that was empty, and is so again after an error. Containers may have a config file or a
 // secret mounted over such a file of a volume, and a rename would remove that mount.
-func (u *unpacker) fillEmpty(f io.WriteCloser, name string, h *tar.Header, content io.Reader) error {
+func (u *unpacker) fillEmpty(f NewFile, name string, h *tar.Header, content io.Reader) error {
 	err := fill(f, content, false)
 	if err == nil {
 		return u.finish(name, h)
@@ -125,7 +126,7 @@ func (u *unpacker) fillEmpty(f io.WriteCloser, name string, h *tar.Header, conte
 }
 
 // complete writes the new file f, which is called at, and gives it its name. After an error it is removed.
-func (u *unpacker) complete(f io.WriteCloser, at, name string, h *tar.Header, content io.Reader) error {
+func (u *unpacker) complete(f NewFile, at, name string, h *tar.Header, content io.Reader) error {
 	err := fill(f, content, at != name) // or a crash could leave the name with neither the old nor the new data
 	if err == nil {
 		err = u.finish(at, h)
@@ -180,12 +181,35 @@ func (u *unpacker) overwrite(name string, h *tar.Header, content io.Reader) erro
 }
 
 // fill writes and closes a file. That of a volume is durable when it is closed, one of a Dir only with sync.
-func fill(f io.WriteCloser, content io.Reader, sync bool) error {
-	_, err := io.Copy(f, content)
+func fill(f NewFile, content io.Reader, sync bool) error {
+	w := &sparse{to: f}
+	n, err := io.Copy(w, content)
+	if err == nil && w.written < n { // a hole at the end gives the file no size
+		_, err = f.WriteAt([]byte{0}, n-1)
+	}
 	if file, ok := f.(*os.File); ok && sync && err == nil {
 		err = file.Sync()
 	}
 	return cmp.Or(err, f.Close())
+}
+
+// minHole is the size in bytes from which on zeros become a hole: a block of most file systems.
+const minHole = 4 << 10
+
+// sparse leaves out writes that have only zeros. Package tar neither writes holes, nor tells where an archive has them.
+type sparse struct {
+	to           io.WriterAt
+	off, written int64 // the ends of the last write, and of the last one that was not left out
+}
+
+func (s *sparse) Write(p []byte) (n int, err error) {
+	n = len(p)
+	if n < minHole || bytes.Count(p, []byte{0}) < n {
+		n, err = s.to.WriteAt(p, s.off)
+		s.written = s.off + int64(n)
+	}
+	s.off += int64(n)
+	return n, err
 }
 
 // Linked is what a Tree other than Dir returns for a file that has several names.

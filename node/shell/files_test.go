@@ -414,3 +414,27 @@ func TestCompressedArchive(t *testing.T) {
 		}
 	}
 }
+
+func TestModesAreWrittenAsByLs(t *testing.T) {
+	for mode, want := range map[fs.FileMode]string{
+		0o640: "-rw-r-----", fs.ModeSymlink | 0o777: "lrwxrwxrwx", fs.ModeDevice | fs.ModeCharDevice | 0o600: "crw-------",
+		fs.ModeDir | fs.ModeSetgid | fs.ModeSticky | 0o777: "drwxrwsrwt", fs.ModeSetuid | fs.ModeSticky | 0o644: "-rwSr--r-T",
+	} {
+		if got := modeText(mode); got != want {
+			t.Errorf("%v: got %s, want %s", mode, got, want)
+		}
+	}
+}
+
+func TestLinkGetsItsTimeAndItsTargetDoesNot(t *testing.T) {
+	outside := filepath.Join(tree(t, map[string]string{"f": "x"}), "f")
+	from, to := tree(t, map[string]string{"link": "->" + outside}), t.TempDir()
+	if err := Unpack(bytes.NewReader(tarOf(t, from, "--mtime=@1000", "link")), to, "/", Belonging(-1, -1)); err != nil {
+		t.Fatal(err)
+	}
+	for name, copied := range map[string]bool{filepath.Join(to, "link"): true, outside: false} {
+		if info, err := os.Lstat(name); err != nil || (info.ModTime().Unix() == 1000) != copied {
+			t.Errorf("%s: %v, %v", name, info, err)
+		}
+	}
+}

@@ -83,7 +83,7 @@ func (m master) write(t *testing.T, vol *model.Volume, file string, data []byte)
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(data)
+	_, err = f.WriteAt(data, 0)
 	return errors.Join(err, f.Close())
 }
 

@@ -309,16 +309,16 @@ func (t *volumeTree) Open(name string) (fs.File, error) {
 }
 
 // Create implements shell.Tree.
-func (t *volumeTree) Create(name string, mode fs.FileMode) (io.WriteCloser, error) {
+func (t *volumeTree) Create(name string, mode fs.FileMode) (shell.NewFile, error) {
 	return t.create(name, proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: uint32(mode.Perm())}, true)
 }
 
 // Overwrite implements shell.Tree.
-func (t *volumeTree) Overwrite(name string) (io.WriteCloser, error) {
+func (t *volumeTree) Overwrite(name string) (shell.NewFile, error) {
 	return t.create(name, proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}, false)
 }
 
-func (t *volumeTree) create(name string, set proto.SetAttr, exclusive bool) (io.WriteCloser, error) {
+func (t *volumeTree) create(name string, set proto.SetAttr, exclusive bool) (shell.NewFile, error) {
 	f := &volumeFile{t: t, name: name}
 	t.buf = t.buf[:0]
 	return f, t.try("create", name, func(by client.Caller) error {
@@ -448,7 +448,13 @@ func (f *volumeFile) Read(buf []byte) (int, error) {
 	return n, nil
 }
 
-func (f *volumeFile) Write(data []byte) (int, error) {
+func (f *volumeFile) WriteAt(data []byte, off int64) (int, error) {
+	if uint64(off) != f.off+uint64(len(f.t.buf)) {
+		if err := f.flush(); err != nil {
+			return 0, err
+		}
+		f.off = uint64(off)
+	}
 	if f.t.buf = append(f.t.buf, data...); len(f.t.buf) < proto.MaxIO {
 		return len(data), nil
 	}

@@ -358,3 +358,27 @@ func (do then) Write(p []byte) (int, error) {
 	do()
 	return len(p), nil
 }
+
+// Holes at the beginning, in the middle and at the end survive the way into a volume and out of it.
+func TestCopyKeepsHoles(t *testing.T) {
+	v, from := volumesForFiles(t), t.TempDir()
+	want := make([]byte, 24<<20+1)
+	copy(want[5<<20-3:], "first")
+	copy(want[9<<20:], bytes.Repeat([]byte("second"), 200_000)) // more than a request
+	var archive bytes.Buffer
+	if err := errors.Join(os.WriteFile(from+"/f", want, 0o600), shell.Pack(&archive, from, "f")); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"shared", "local"} {
+		files, to := filesOf(t, v, name), t.TempDir()
+		_, in := files(shell.ActionUnpack, "/", bytes.NewReader(archive.Bytes()))
+		packed, out := files(shell.ActionPack, "f", nil)
+		var st syscall.Stat_t
+		if err := errors.Join(in, out, shell.Unpack(strings.NewReader(packed), to, "/", shell.Belonging(-1, -1)), syscall.Stat(to+"/f", &st)); err != nil {
+			t.Fatal(name, err)
+		}
+		if got, err := os.ReadFile(to + "/f"); !bytes.Equal(got, want) || st.Blocks*512 > 2<<20 {
+			t.Errorf("%s: other data, or %d bytes of disk space for %d: %v", name, st.Blocks*512, len(got), err)
+		}
+	}
+}
