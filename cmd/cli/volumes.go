@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"math"
 	"net/url"
 	"strconv"
 	"strings"
@@ -21,7 +22,7 @@ func parseSize(s string) (uint64, error) {
 		return 0, model.Errorf(model.CodeInvalid, "%q is not a size", s).Try("write it like 500M or 10G; 0 means no limit")
 	}
 	if n < 1<<20 && strings.ContainsAny(s, "123456789") { // also a part of a byte, which has become 0
-		return 0, model.Errorf(model.CodeInvalid, "the size %s is less than 1 MiB", s).Because("a number without a unit means bytes here").Try("write it like 10M or 20G; 0 means no limit")
+		return 0, model.Errorf(model.CodeInvalid, "the size %s is less than 1 MiB", s).Because("it means %s", ui.Count(int(n), "byte")).Try("write it like 10M or 20G; 0 means no limit")
 	}
 	return uint64(n), nil
 }
@@ -39,7 +40,7 @@ everybody in the container can write to them.`,
 			if in.MaxBytes, err = parseSize(size); err != nil {
 				return err
 			}
-			if _, err := fmt.Sscanf(owner+" ", "%d:%d ", &in.UID, &in.GID); err != nil {
+			if _, err := fmt.Sscanf(owner+" ", "%d:%d ", &in.UID, &in.GID); err != nil || max(in.UID, in.GID) == math.MaxUint32 { // that is -1
 				return model.Errorf(model.CodeInvalid, "%q is not an owner", owner).Try("write the numbers of user and group: 999:999")
 			}
 			bits, err := strconv.ParseUint(mode, 8, 12)

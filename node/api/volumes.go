@@ -82,7 +82,7 @@ type CloneVolume struct {
 
 func checkVolumeName(name string) error {
 	if !model.ValidVolumeName(name) {
-		return model.Errorf(model.CodeInvalid, "%q cannot be the name of a volume", name).Try("use up to 63 of a-z, A-Z, 0-9, _ . -")
+		return model.Errorf(model.CodeInvalid, "%q cannot be the name of a volume", name).Try("use up to 63 of a-z, A-Z, 0-9, _ . -, with a letter or digit first")
 	}
 	return nil
 }

@@ -103,7 +103,7 @@ func (p Place) explain(err error) error {
 	case isFull(err):
 		return model.Errorf(model.CodeExhausted, "the disk of %s is full", p.Repository).Because("%v", err).Try("free some space there, or have a lower --keep delete old backups, and repeat the command. Earlier backups are complete")
 	case errors.Is(err, fs.ErrNotExist):
-		return model.Errorf(model.CodeNotFound, "%s does not exist", p.Repository).Because("%v", err).Try("create the directory, or mount what should be there")
+		return model.Errorf(model.CodeNotFound, "%s does not exist", p.Repository).Because("%v", err).Try("create the directory, or mount what should be there; a path without a host is one of the master that runs the command")
 	}
 	out := model.Errorf(model.CodeUnavailable, "the backups in %s cannot be used", p.Repository).Because("%v", err)
 	if strings.HasPrefix(p.Repository, sftp) {
