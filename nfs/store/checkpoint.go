@@ -127,6 +127,9 @@ func (v *Volume) load() error {
 		v.replayed.Add(leastFrame + int64(len(r.Data)))
 		return v.redo(r, false)
 	})
+	if err == nil {
+		err = v.files.settleEach(v.files.behind, true)
+	}
 	v.files.lostWith(t.lsn)
 	v.summedAt.Store(t.lsn)
 	v.recallScrub()
@@ -165,8 +168,8 @@ func (v *Volume) redoData(n *inode, f *file, r *Record, received bool) error {
 	switch {
 	case r.Op == OpWrite && len(r.Data) > 0:
 		v.files.changed(f, r.Off, uint64(len(r.Data)))
-		// See later.go. Damage must be marked at once: a replay could not tell it from the write.
-		if received && !f.isOpen() && small(r) && v.files.verifyKept(n.Ino, f, n.Size, r.Off, uint64(len(r.Data))) == nil {
+		// See later.go. A copy must mark damage at once: a replay could not tell it from the write.
+		if small(r) && (!received || v.files.verifyKept(n.Ino, f, n.Size, r.Off, uint64(len(r.Data))) == nil) {
 			v.files.markDirty(f)
 			if v.files.postpone(n.Ino, f, laterWrite{dataWrite: writeOf(r, n.Size)}) && f.laterSize < smallLater {
 				return nil

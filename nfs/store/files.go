@@ -176,7 +176,7 @@ func (fs *files) handle(ino Ino, f *file, size uint64, create bool) (*os.File, e
 		return nil, err
 	}
 	if !f.fresh {
-		if len(f.later) > 0 {
+		if len(f.later) > 0 && !create { // settle knows the size itself
 			size = f.later[0].old
 		}
 		if st, err := h.Stat(); err != nil || uint64(st.Size()) > size {
@@ -220,6 +220,8 @@ type dataWrite struct {
 
 func writeOf(r *Record, old uint64) dataWrite { return dataWrite{r.LSN, old, r.Off, r.Data} }
 
+func (w dataWrite) end() uint64 { return w.off + uint64(len(w.data)) }
+
 // write writes data, and records its checksums. Called with the file's mu held.
 func (fs *files) write(ino Ino, f *file, w dataWrite) error {
 	if len(w.data) == 0 {
@@ -227,7 +229,7 @@ func (fs *files) write(ino Ino, f *file, w dataWrite) error {
 	}
 	size := w.old
 	if w.off <= size { // what it overwrites need not be cut off: in a replay, ext4 would flush each file that was emptied
-		size = max(size, w.off+uint64(len(w.data)))
+		size = max(size, w.end())
 	}
 	h, err := fs.handle(ino, f, size, true)
 	if err != nil {

@@ -6,16 +6,19 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 )
 
-// Data of the log may be written to its file later, or when somebody needs it. There are two reasons for that.
+// Data of the log may be written to its file later, or when somebody needs it. There are three reasons for that.
 //
 // A block that has a stored checksum must not change before the record of the change is durable, see sums.go. While a
 // client has the volume for itself, its writes do not wait for that.
 //
 // And its small writes are synced sooner if the log comes first. Files that are not open wait longest: to create one
 // takes as long as a sync, and many, like the journal of SQLite, are removed a moment later.
+//
+// Copies and replays have no reader who waits for the data. They collect small writes, and join those that touch.
 
 const (
 	maxLater   = 24 << 20  // limits the memory for data that is written later
@@ -89,21 +92,21 @@ func (fs *files) settle(ino Ino, f *file, all bool) error {
 	if len(f.later) == 0 {
 		return nil
 	}
-	if all {
-		if err := fs.log.wait(f.later[len(f.later)-1].after); err != nil {
-			return err
-		}
+	durable, err := fs.durable(f.later[len(f.later)-1].after, all)
+	if err != nil {
+		return err
 	}
-	durable, done, n := fs.log.synced(), 0, 0
 	fs.mu.Lock()
 	needed := f.doomed == 0 || f.doomed > durable
 	fs.mu.Unlock()
+	done, n := 0, 0
 	for ; done < len(f.later) && f.later[done].after <= durable; done++ {
-		w := f.later[done]
-		if n += w.size(); !needed {
-			continue
-		}
-		if err := fs.write(ino, f, w.dataWrite); err != nil {
+		n += f.later[done].size()
+	}
+	for rest := f.later[:done]; needed && len(rest) > 0; {
+		var w dataWrite
+		w, rest = join(rest)
+		if err := fs.write(ino, f, w); err != nil {
 			return fmt.Errorf("write a data file: %w", fatal{err})
 		}
 	}
@@ -121,6 +124,36 @@ func (fs *files) settle(ino Ino, f *file, all bool) error {
 		delete(fs.due, ino)
 	}
 	return nil
+}
+
+// durable returns the LSN up to which all records are durable, after waiting for one if wait is true.
+func (fs *files) durable(lsn uint64, wait bool) (uint64, error) {
+	if fs.log == nil { // a replay has them from the disk
+		return math.MaxUint64, nil
+	}
+	if wait {
+		if err := fs.log.wait(lsn); err != nil {
+			return 0, err
+		}
+	}
+	return fs.log.synced(), nil
+}
+
+// join returns one write with the effect of the first ones of a list, and the rest of the list. It takes those that begin
+// within the bytes of the ones before or right after them, while that is at most smallLater.
+func join(ws []laterWrite) (w dataWrite, rest []laterWrite) {
+	w = ws[0].dataWrite
+	n, end := 1, w.end()
+	for ; n < len(ws) && ws[n].off >= w.off && ws[n].off <= end && max(end, ws[n].end())-w.off <= smallLater; n++ {
+		end = max(end, ws[n].end())
+	}
+	if n > 1 {
+		w.lsn, w.data = ws[n-1].lsn, make([]byte, end-w.off)
+		for _, part := range ws[:n] {
+			copy(w.data[part.off-w.off:], part.data)
+		}
+	}
+	return w, ws[n:]
 }
 
 // settleFile is settle for a file that may have postponed data.

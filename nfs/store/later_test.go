@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 
+	"pgregory.net/rapid"
+
 	"appliance/nfs/proto"
 	"appliance/raft/needs"
 )
@@ -105,6 +107,81 @@ func TestPostponedDataAgainstModel(t *testing.T) {
 	}
 }
 
+// Joined writes have the effect of the single ones, and the LSN of the last.
+func TestJoinKeepsTheEffect(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		var ws []laterWrite
+		var want, got []byte
+		end := 0
+		for i := range rapid.IntRange(1, 12).Draw(t, "writes") {
+			off := max(0, end+rapid.SampledFrom([]int{0, 0, 1, -1, -500, -100 << 10}).Draw(t, "distance"))
+			data := bytes.Repeat([]byte{byte(i + 1)}, rapid.SampledFrom([]int{1, 500, sumBlock, 100 << 10}).Draw(t, "bytes"))
+			ws = append(ws, laterWrite{dataWrite: dataWrite{uint64(i), uint64(len(want)), uint64(off), data}})
+			want, end = written(want, off, data), off+len(data)
+		}
+		for rest := ws; len(rest) > 0; {
+			var w dataWrite
+			w, rest = join(rest)
+			if w.old != uint64(len(got)) || w.lsn != uint64(len(ws)-len(rest)-1) || len(w.data) > smallLater {
+				t.Fatalf("%d bytes with LSN %d for a file of %d bytes; it has %d, and %d writes are left", len(w.data), w.lsn, w.old, len(got), len(rest))
+			}
+			got = written(got, int(w.off), w.data)
+		}
+		if !bytes.Equal(got, want) {
+			t.Fatal("the file has other data")
+		}
+	})
+}
+
+// writeCalls returns how often something calls write(2) and its relatives, if it does so without other goroutines.
+func writeCalls(t *testing.T, do func()) int {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	count := func() (n int) {
+		raw, err := os.ReadFile("/proc/thread-self/io")
+		if err == nil {
+			_, after, _ := bytes.Cut(raw, []byte("syscw:"))
+			_, err = fmt.Sscan(string(after), &n)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		return n
+	}
+	before := count()
+	do()
+	return count() - before
+}
+
+// A master that returns is not a complete copy before it has replayed its log, so that must not take as long as the writes did.
+func TestSmallWritesAreJoined(t *testing.T) {
+	const writes = 1000
+	dir := t.TempDir()
+	v, copied := idle(open(t, dir, Options{})), idle(open(t, t.TempDir(), Options{}))
+	defer copied.Close()
+	ino := create(t, v, "f")
+	var want []byte
+	for i := range writes {
+		record := bytes.Repeat([]byte{byte(i)}, 500)
+		execute(t, v, &Record{Op: OpWrite, Ino: ino, Off: uint64(len(want)), Data: record})
+		want = append(want, record...)
+	}
+	check := func(name string, calls int, v *Volume) {
+		if same := bytes.Equal(content(t, v, ino), want); !same || calls > writes/10 {
+			t.Errorf("%s: %d calls for %d writes; the same data: %v", name, calls, writes, same)
+		}
+	}
+	check("copy", writeCalls(t, func() {
+		if err := ship(v, copied); err != nil {
+			t.Fatal(err)
+		}
+	}), copied)
+	crash(v)
+	calls := writeCalls(t, func() { v = open(t, dir, Options{}) })
+	defer v.Close()
+	check("replay", calls, v)
+}
+
 // After a crash, blocks that had a checksum contain their first changes if these are in the log, and nothing else.
 func TestPostponedDataIsNotInTheFileBeforeItsRecord(t *testing.T) {
 	for durable := range 5 {
@@ -190,10 +267,9 @@ func idle(v *Volume) *Volume {
 	return v
 }
 
-// A file that is removed soon never gets a data file, neither on the primary nor on a copy.
+// A file that is removed soon never gets a data file, neither on the primary nor on a copy, nor in a replay.
 func TestShortLivedFileIsOnlyInTheLog(t *testing.T) {
 	v, copied := idle(open(t, t.TempDir(), Options{})), idle(open(t, t.TempDir(), Options{}))
-	defer v.Close()
 	defer copied.Close()
 	delegate(t, v)
 	ino := journal(t, v)
@@ -202,7 +278,10 @@ func TestShortLivedFileIsOnlyInTheLog(t *testing.T) {
 	if err := ship(v, copied); err != nil {
 		t.Fatal(err)
 	}
-	for name, v := range map[string]*Volume{"primary": v, "copy": copied} {
+	crash(v)
+	replayed := idle(open(t, v.dir, Options{}))
+	defer replayed.Close()
+	for name, v := range map[string]*Volume{"primary": v, "copy": copied, "replay": replayed} {
 		if _, err := os.Stat(filepath.Dir(v.files.path(ino))); !errors.Is(err, os.ErrNotExist) || v.files.later != 0 {
 			t.Errorf("%s: the directory of the data file: %v; %d bytes are left", name, err, v.files.later)
 		}

@@ -16,12 +16,11 @@ func keeps(block, size, off, end uint64) bool {
 
 // sumWrite records the checksums that blocks have after a write.
 func (fs *files) sumWrite(ino Ino, f *file, w dataWrite) (err error) {
-	end := w.off + uint64(len(w.data))
 	from, to := span(w.off, uint64(len(w.data)))
 	sums := make([]uint32, to-from)
 	for b := from; b < to; b++ {
 		at := max(w.off, b*sumBlock)
-		part := w.data[at-w.off : min(end, (b+1)*sumBlock)-w.off]
+		part := w.data[at-w.off : min(w.end(), (b+1)*sumBlock)-w.off]
 		if len(part) == sumBlock {
 			sums[b-from] = sumOf(part)
 		} else if sums[b-from], err = fs.sumPart(ino, f, dataWrite{lsn: w.lsn, old: w.old, off: at, data: part}); err != nil {
@@ -58,7 +57,7 @@ func (fs *files) sumCut(ino Ino, f *file, lsn, old, size uint64) error {
 // write is in the log, and cannot be refused any more.
 func (fs *files) sumPart(ino Ino, f *file, w dataWrite) (uint32, error) {
 	block, data := w.off/sumBlock, make([]byte, sumBlock)
-	if keeps(block, w.old, w.off, w.off+uint64(len(w.data))) {
+	if keeps(block, w.old, w.off, w.end()) {
 		sums, err := fs.sumsOf(ino, f, block, block+1)
 		if err == nil {
 			err = fs.fill(ino, f, w.old, block*sumBlock, data)

@@ -218,8 +218,11 @@ func (m *badDisk) step() {
 			flip(m.T, path, m.Int64N(st.Size()))
 		}
 	default:
-		p := bytes.Repeat([]byte{byte(m.Uint32())}, m.position(3*sumBlock))
-		m.request(func() (uint64, error) { return v.Write(m.ino, uint64(off), p, false, Origin{}) })
-		m.model = append(m.model, p[copy(m.model[off:], p):]...)
+		for range 1 + m.IntN(3) { // writes that touch may be joined
+			p := bytes.Repeat([]byte{byte(m.Uint32())}, m.position(3*sumBlock))
+			m.request(func() (uint64, error) { return v.Write(m.ino, uint64(off), p, false, Origin{}) })
+			m.model = append(m.model, p[copy(m.model[off:], p):]...)
+			off += len(p) - m.IntN(2)*m.IntN(len(p)+1)
+		}
 	}
 }
