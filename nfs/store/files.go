@@ -45,6 +45,7 @@ type files struct {
 type file struct {
 	mu      sync.RWMutex
 	later   []laterWrite // guarded by mu, see later.go
+	refused error        // guarded by mu; of a change that has failed, after which the checksums in memory do not fit the file
 	once    sync.Mutex   // guards the next four
 	f       *os.File
 	fresh   bool     // has been truncated to the inode's size since the start
@@ -154,6 +155,9 @@ func (fs *files) markDirty(f *file) {
 // handle opens the data file. size is the inode's size: data after it comes from writes whose log
 // records were lost in a crash, and must not reappear when the file grows. Called with the file's mu held.
 func (fs *files) handle(ino Ino, f *file, size uint64, create bool) (*os.File, error) {
+	if f.refused != nil { // else its blocks would be taken as damaged, also after the next start
+		return nil, fatal{f.refused}
+	}
 	f.once.Lock()
 	defer f.once.Unlock()
 	if f.f != nil {
@@ -239,8 +243,8 @@ func (fs *files) write(ino Ino, f *file, w dataWrite) error {
 	if err := fs.sumWrite(ino, f, w); err != nil {
 		return err
 	}
-	_, err = h.WriteAt(w.data, int64(w.off))
-	return err
+	_, f.refused = h.WriteAt(w.data, int64(w.off))
+	return f.refused
 }
 
 // read fills buf from off and verifies the checksums; bytes that were never written are zero. The
@@ -296,7 +300,8 @@ func (fs *files) truncate(f *file, r *Record, old uint64) error {
 	if err != nil || h == nil {
 		return err
 	}
-	return h.Truncate(int64(min(old, r.Set.Size)))
+	f.refused = h.Truncate(int64(min(old, r.Set.Size)))
+	return f.refused
 }
 
 // remove deletes the data of a freed inode, which no client can access any more.

@@ -226,3 +226,51 @@ func (m *badDisk) step() {
 		}
 	}
 }
+
+// A change that the disk has refused leaves a block that does not fit its checksum in memory. That is no damage, and must not
+// be stored as such.
+func TestRefusedChangeIsNoDamage(t *testing.T) {
+	text := []byte("text")
+	for name, c := range map[string]struct {
+		alone  bool
+		change Record
+		effect func([]byte) []byte
+	}{
+		"write":           {false, Record{Op: OpWrite, Off: 7, Data: text}, func(d []byte) []byte { return written(d, 7, text) }},
+		"postponed write": {true, Record{Op: OpWrite, Off: 7, Data: text}, func(d []byte) []byte { return written(d, 7, text) }},
+		"truncation":      {false, Record{Op: OpSetAttr, Set: toSize(100)}, func(d []byte) []byte { return d[:100] }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			v, ino, want := filled(t, dir)
+			idle(v)
+			if c.alone {
+				delegate(t, v)
+			}
+			put(t, v, ino, 0, want[:1]) // the next change of the block does not wait for its record
+			content(t, v, ino)
+			f := v.files.acquire(ino)
+			defer f.f.Close()
+			var err error
+			if f.f, err = os.Open(v.files.path(ino)); err != nil { // cannot be written
+				t.Fatal(err)
+			}
+			c.change.Ino = ino
+			if _, _, err = v.Execute([]*Record{&c.change}); err == nil {
+				err = v.files.settleFile(ino, true) // others may come before its caller stops the volume
+			}
+			if err == nil {
+				t.Fatal("the disk has refused nothing")
+			}
+			if _, _, _, err := v.Read(ino, 0, make([]byte, 50)); !errors.Is(err, ErrFailed) {
+				t.Error("a read returns", err)
+			}
+			crash(v)
+			v = open(t, dir, Options{})
+			defer v.Close()
+			if got := content(t, v, ino); !bytes.Equal(got, c.effect(want)) && !bytes.Equal(got, want) { // it was not acknowledged
+				t.Error("the file has other data")
+			}
+		})
+	}
+}
