@@ -9,8 +9,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"appliance/vagrant/lab"
 )
 
 // Row is one measurement of the benchmark with the values to reach.
@@ -81,6 +79,7 @@ const (
 	rowCatalog = "catalog"
 	rowNames   = "names"
 	rowVolume  = "volume"
+	rowCopies  = "copies"
 	rowDeploy  = "deploy"
 	rowLeader  = "leader"
 	rowVIP     = "vip"
@@ -89,7 +88,7 @@ const (
 )
 
 // Rows are the groups of rows that RunBench can measure alone.
-var Rows = []string{rowSize, rowMemory, rowRestore, rowKV, rowWatch, rowDNS, rowRest, rowCatalog, rowNames, rowVolume, rowDeploy, rowLeader, rowVIP, rowAgents, rowGrowth}
+var Rows = []string{rowSize, rowMemory, rowRestore, rowKV, rowWatch, rowDNS, rowRest, rowCatalog, rowNames, rowVolume, rowCopies, rowDeploy, rowLeader, rowVIP, rowAgents, rowGrowth}
 
 type measurement struct {
 	row  string
@@ -128,19 +127,24 @@ func RunBench(ctx context.Context, o Options, rows []string, progress io.Writer)
 	o.Out, o.Terminal = io.Discard, false
 	b := &Bench{progress: progress, Conditions: conditions(o.Dir)}
 	if list := slices.DeleteFunc(b.measurements(), func(m measurement) bool { return !wanted(m.row) }); len(list) > 0 {
-		if err := b.inLab(ctx, o, -1, func() error { return b.measure(ctx, list) }); err != nil {
+		if err := b.inLab(ctx, o, shape{masters: every, agents: every}, func() error { return b.measure(ctx, list) }); err != nil {
 			return b, err
 		}
 	}
 	if compared := slices.ContainsFunc(comparisons, func(c comparison) bool { return wanted(c.row) }); compared {
 		if program := consulProgram(); program == "" {
 			fmt.Fprintln(progress, "no comparison with Consul: it is not installed, and the variable CONSUL does not name its program")
-		} else if err := b.inLab(ctx, o, 0, func() error { return b.consul(ctx, program, wanted) }); err != nil {
+		} else if err := b.inLab(ctx, o, shape{masters: every}, func() error { return b.consul(ctx, program, wanted) }); err != nil {
 			return b, fmt.Errorf("comparison with Consul: %w", err)
 		}
 	}
+	if wanted(rowCopies) {
+		if err := b.copies(ctx, o); err != nil {
+			return b, fmt.Errorf("copies of a volume: %w", err)
+		}
+	}
 	if wanted(rowGrowth) {
-		if err := b.inLab(ctx, o, 1, func() error { return b.growth(ctx) }); err != nil {
+		if err := b.inLab(ctx, o, shape{masters: every, agents: 1}, func() error { return b.growth(ctx) }); err != nil {
 			return b, fmt.Errorf("growth: %w", err)
 		}
 	}
@@ -150,35 +154,6 @@ func RunBench(ctx context.Context, o Options, rows []string, progress io.Writer)
 		}
 	}
 	return b, nil
-}
-
-// inLab calls measure while a lab runs, with the masters and the given number of agents; -1: all.
-func (b *Bench) inLab(ctx context.Context, o Options, agents int, measure func() error) error {
-	s, err := New(o)
-	if err != nil {
-		return err
-	}
-	if agents >= 0 {
-		remove, err := s.restrict(agents)
-		if err != nil {
-			return err
-		}
-		defer remove()
-	}
-	b.s = s
-	defer func() {
-		clean, cancel := context.WithTimeout(context.WithoutCancel(ctx), stepTime)
-		defer cancel()
-		if err := lab.Down(clean, lab.Options{Dir: s.o.Dir, Name: s.o.Name}); err != nil {
-			fmt.Fprintln(b.progress, "cannot remove the lab:", err)
-		}
-	}()
-	fmt.Fprintf(b.progress, "starting a lab of %d machines\n", len(s.cluster.Machines))
-	if err := s.machines(ctx); err != nil {
-		return fmt.Errorf("starting the lab: %w", err)
-	}
-	b.started = time.Now()
-	return measure()
 }
 
 func (b *Bench) measure(ctx context.Context, list []measurement) error {

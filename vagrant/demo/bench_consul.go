@@ -18,8 +18,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.yaml.in/yaml/v3"
-
 	"appliance/raft/sleep"
 	"appliance/vagrant"
 	"appliance/vagrant/lab"
@@ -109,29 +107,6 @@ func (b *Bench) consul(ctx context.Context, program string, wanted func(string) 
 			Note: figures.value(sum[0]) + " and " + figures.value(sum[1])})
 	}
 	return nil
-}
-
-// restrict restricts the cluster to its masters and some agents.
-func (s *Demo) restrict(agents int) (remove func(), err error) {
-	machines := s.cluster.Masters()
-	for _, m := range s.cluster.Machines {
-		if !m.Master() && agents > 0 {
-			machines = append(machines, m)
-			agents--
-		}
-	}
-	s.cluster.Machines = machines
-	text, err := yaml.Marshal(s.cluster)
-	if err != nil {
-		return nil, err
-	}
-	f, err := os.CreateTemp("", "masters-*.yaml")
-	if err != nil {
-		return nil, err
-	}
-	_, err = f.Write(text)
-	s.o.ClusterFile = f.Name()
-	return func() { os.Remove(f.Name()) }, errors.Join(err, f.Close())
 }
 
 func (s *Demo) ownServers(ctx context.Context) (*servers, error) {
