@@ -69,6 +69,9 @@ func (r *run) deployWriters(ctx context.Context) error {
 			return fmt.Errorf("deploy the app that writes to volumes on %s: %w", a.machine, err)
 		}
 	}
+	if err := retry(ctx, settleTime, r.monitor.settled); err != nil { // else the apps of an earlier run answer, and are then replaced
+		return fmt.Errorf("the apps that write to volumes are not deployed: %w", err)
+	}
 	for _, w := range r.load.writers {
 		if err := retry(ctx, settleTime, func(ctx context.Context) error { return w.do(ctx, http.MethodDelete, "none", nil) }); err != nil {
 			return fmt.Errorf("the app of client %q does not answer: %w: see why with 'appliance ps'", w.client, err)
