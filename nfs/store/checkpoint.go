@@ -125,7 +125,10 @@ func (v *Volume) load() error {
 	}
 	_, err = replay(v.dir, t.lsn, func(r *Record) error {
 		v.replayed.Add(leastFrame + int64(len(r.Data)))
-		return v.redo(r, false)
+		if err := v.redo(r, false); err != nil || v.files.owed() < maxLater/2 {
+			return err
+		}
+		return v.files.settleEach(v.files.behind, true) // makes room, as the background does later
 	})
 	if err == nil {
 		err = v.files.settleEach(v.files.behind, true)
@@ -133,7 +136,7 @@ func (v *Volume) load() error {
 	v.files.lostWith(t.lsn)
 	v.summedAt.Store(t.lsn)
 	v.recallScrub()
-	return err
+	return cause(err)
 }
 
 func readSnapshot(dir string) (*Table, error) {

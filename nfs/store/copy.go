@@ -166,7 +166,7 @@ func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err er
 	v.adopting.RLock()
 	if records, last, err = v.wal.adopt(records, raw); err != nil {
 		v.adopting.RUnlock()
-		return 0, nil, err
+		return 0, nil, cause(err) // postponed data may have filled the disk
 	}
 	v.received.Add(2 * grows)
 	return last, func() error {

@@ -107,7 +107,7 @@ func (fs *files) settle(ino Ino, f *file, all bool) error {
 		var w dataWrite
 		w, rest = join(rest)
 		if err := fs.write(ino, f, w); err != nil {
-			return fmt.Errorf("write a data file: %w", fatal{err})
+			return fmt.Errorf("write a data file: %w", fatal{cause(err)})
 		}
 	}
 	f.later = slices.Delete(f.later, 0, done)

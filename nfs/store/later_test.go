@@ -155,10 +155,17 @@ func writeCalls(t *testing.T, do func()) int {
 
 // A master that returns is not a complete copy before it has replayed its log, so that must not take as long as the writes did.
 func TestSmallWritesAreJoined(t *testing.T) {
-	const writes = 1000
+	const writes = 4000
 	dir := t.TempDir()
 	v, copied := idle(open(t, dir, Options{})), idle(open(t, t.TempDir(), Options{}))
 	defer copied.Close()
+	for i := range maxLater / smallLater * 2 { // others have filled the memory for postponed data before
+		execute(t, v, &Record{Op: OpWrite, Ino: create(t, v, fmt.Sprint(i)), Data: make([]byte, smallLater*3/4)})
+	}
+	if err := ship(v, copied); err != nil {
+		t.Fatal(err)
+	}
+	copied.catchUp(copied.files.behind) // as it does in the background
 	ino := create(t, v, "f")
 	var want []byte
 	for i := range writes {
@@ -368,4 +375,45 @@ func TestStaleDataDoesNotReappearBetweenPostponedWrites(t *testing.T) {
 	if got := content(t, v, ino); !bytes.Equal(got, want) {
 		t.Errorf("the hole has %q", got[beyond:][:20])
 	}
+}
+
+// Callers wait for space, instead of giving up or trying again at once, whoever finds that postponed data does not fit.
+func TestFullDiskIsNamedForPostponedData(t *testing.T) {
+	// postponed returns a primary and its copy with a postponed write, whose disks are full.
+	postponed := func(t *testing.T) (v, copied *Volume, ino Ino) {
+		v, copied = idle(open(t, t.TempDir(), Options{})), idle(open(t, t.TempDir(), Options{}))
+		t.Cleanup(func() { crash(v); crash(copied) })
+		delegate(t, v)
+		ino = journal(t, v)
+		err := ship(v, copied)
+		for _, path := range []string{v.files.path(ino), copied.files.path(ino)} {
+			err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.Symlink("/dev/full", path))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v, copied, ino
+	}
+	t.Run("second user", func(t *testing.T) {
+		v, _, ino := postponed(t)
+		first := v.files.settleFile(ino, true) // before its caller stops the volume
+		if _, _, _, err := v.Read(ino, 0, make([]byte, 1)); first == nil || err == nil || !v.HasSpaceAgain() {
+			t.Errorf("%v, then %v: the volume is not opened again", first, err)
+		}
+	})
+	t.Run("copy", func(t *testing.T) {
+		v, copied, _ := postponed(t)
+		copied.catchUp(copied.files.behind)
+		create(t, v, "next")
+		if err := ship(v, copied); !errors.Is(err, syscall.ENOSPC) {
+			t.Error(err)
+		}
+	})
+	t.Run("replay", func(t *testing.T) {
+		v, _, _ := postponed(t)
+		crash(v)
+		if _, err := Open(v.dir, Options{}); !errors.Is(err, syscall.ENOSPC) {
+			t.Error(err)
+		}
+	})
 }
