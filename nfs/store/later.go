@@ -18,7 +18,7 @@ import (
 // And its small writes are synced sooner if the log comes first. Files that are not open wait longest: to create one
 // takes as long as a sync, and many, like the journal of SQLite, are removed a moment later.
 //
-// Copies and replays have no reader who waits for the data. They collect small writes, and join those that touch.
+// Copies and replays have no reader who waits for the data. They collect small writes, and coalesce those that touch.
 
 const (
 	maxLater   = 24 << 20  // limits the memory for data that is written later
@@ -105,7 +105,7 @@ func (fs *files) settle(ino Ino, f *file, all bool) error {
 	}
 	for rest := f.later[:done]; needed && len(rest) > 0; {
 		var w dataWrite
-		w, rest = join(rest)
+		w, rest = coalesce(rest)
 		if err := fs.write(ino, f, w); err != nil {
 			return fmt.Errorf("write a data file: %w", fatal{cause(err)})
 		}
@@ -139,9 +139,9 @@ func (fs *files) durable(lsn uint64, wait bool) (uint64, error) {
 	return fs.log.synced(), nil
 }
 
-// join returns one write with the effect of the first ones of a list, and the rest of the list. It takes those that begin
+// coalesce returns one write with the effect of the first ones of a list, and the rest of the list. It takes those that begin
 // within the bytes of the ones before or right after them, while that is at most smallLater.
-func join(ws []laterWrite) (w dataWrite, rest []laterWrite) {
+func coalesce(ws []laterWrite) (w dataWrite, rest []laterWrite) {
 	w = ws[0].dataWrite
 	n, end := 1, w.end()
 	for ; n < len(ws) && ws[n].off >= w.off && ws[n].off <= end && max(end, ws[n].end())-w.off <= smallLater; n++ {

@@ -107,8 +107,8 @@ func TestPostponedDataAgainstModel(t *testing.T) {
 	}
 }
 
-// Joined writes have the effect of the single ones, and the LSN of the last.
-func TestJoinKeepsTheEffect(t *testing.T) {
+// Coalesced writes have the effect of the single ones, and the LSN of the last.
+func TestCoalesceKeepsTheEffect(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var ws []laterWrite
 		var want, got []byte
@@ -121,7 +121,7 @@ func TestJoinKeepsTheEffect(t *testing.T) {
 		}
 		for rest := ws; len(rest) > 0; {
 			var w dataWrite
-			w, rest = join(rest)
+			w, rest = coalesce(rest)
 			if w.old != uint64(len(got)) || w.lsn != uint64(len(ws)-len(rest)-1) || len(w.data) > smallLater {
 				t.Fatalf("%d bytes with LSN %d for a file of %d bytes; it has %d, and %d writes are left", len(w.data), w.lsn, w.old, len(got), len(rest))
 			}
@@ -154,7 +154,7 @@ func writeCalls(t *testing.T, do func()) int {
 }
 
 // A master that returns is not a complete copy before it has replayed its log, so that must not take as long as the writes did.
-func TestSmallWritesAreJoined(t *testing.T) {
+func TestSmallWritesAreCoalesced(t *testing.T) {
 	const writes = 4000
 	dir := t.TempDir()
 	v, copied := idle(open(t, dir, Options{})), idle(open(t, t.TempDir(), Options{}))

@@ -218,7 +218,7 @@ func (m *badDisk) step() {
 			flip(m.T, path, m.Int64N(st.Size()))
 		}
 	default:
-		for range 1 + m.IntN(3) { // writes that touch may be joined
+		for range 1 + m.IntN(3) { // writes that touch may be coalesced
 			p := bytes.Repeat([]byte{byte(m.Uint32())}, m.position(3*sumBlock))
 			m.request(func() (uint64, error) { return v.Write(m.ino, uint64(off), p, false, Origin{}) })
 			m.model = append(m.model, p[copy(m.model[off:], p):]...)

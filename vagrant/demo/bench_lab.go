@@ -53,7 +53,7 @@ func (p shape) of(c vagrant.Cluster) vagrant.Cluster {
 	return c
 }
 
-// inLab calls measure while a lab runs.
+// inLab calls measure while a lab runs, and makes that the present one (b.s).
 func (b *Bench) inLab(ctx context.Context, o Options, p shape, measure func() error) error {
 	s, err := New(o)
 	if err != nil {

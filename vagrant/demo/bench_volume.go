@@ -135,7 +135,7 @@ func (m fileMeasure) inTurns(ctx context.Context, dirs ...string) (medians []flo
 		}
 		defer os.Remove(f.Name())
 		defer f.Close()
-		if _, err := f.Seek(fileSize, io.SeekStart); err != nil {
+		if _, err := f.Seek(fileSize, io.SeekStart); err != nil { // where appends begin
 			return nil, err
 		}
 		if err := fill(f, buf); err != nil {
