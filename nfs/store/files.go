@@ -36,6 +36,9 @@ type files struct {
 	log    *wal           // nil until it has been replayed
 	closed atomic.Bool    // no file is opened any more
 
+	swept   bool // sweep has seen all files from before the start
+	highest Ino  // then no inode with a higher number has a data file or a checksum file
+
 	unsynced map[string]bool    // directories with files that were synced; used only by sync
 	syncDir  func(string) error // tests count its calls
 }
@@ -172,7 +175,7 @@ func (fs *files) handle(ino Ino, f *file, size uint64, create bool) (*os.File, e
 			f.fresh = true
 			return nil, nil
 		}
-		if h, err = createFile(fs.path(ino)); err != nil {
+		if h, err = fs.create(ino, fs.path(ino)); err != nil {
 			return nil, err
 		}
 	}
@@ -201,6 +204,18 @@ func (f *file) isOpen() bool {
 	f.once.Lock()
 	defer f.once.Unlock()
 	return f.f != nil
+}
+
+// create creates the data file or the checksum file of an inode.
+func (fs *files) create(ino Ino, path string) (*os.File, error) {
+	fs.mayExist(ino)
+	return createFile(path)
+}
+
+func (fs *files) mayExist(ino Ino) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	fs.highest = max(fs.highest, ino)
 }
 
 func createFile(p string) (*os.File, error) {
@@ -310,7 +325,11 @@ func (fs *files) remove(ino Ino) error {
 	defer fs.release(f)
 	fs.mu.Lock()
 	f.freed = ino
+	none := fs.swept && ino > fs.highest
 	fs.mu.Unlock()
+	if none { // as with most lock files and journals; to look for two files takes longer than all else that they cost
+		return nil
+	}
 	for _, p := range []string{fs.path(ino), fs.sumPath(ino)} {
 		if err := syscall.Unlink(p); err != nil && err != syscall.ENOENT { // most are missing, and os.Remove would try twice
 			return &os.PathError{Op: "remove", Path: p, Err: err}
@@ -337,12 +356,15 @@ func (fs *files) sweep(ctx context.Context, owned func(Ino) bool) error {
 					return nil
 				}
 				ino, err := strconv.ParseUint(n.Name(), 10, 64)
-				if err == nil && !owned(Ino(ino)) {
-					fs.remove(Ino(ino))
+				if err == nil && (owned(Ino(ino)) || fs.remove(Ino(ino)) != nil) {
+					fs.mayExist(Ino(ino))
 				}
 			}
 		}
 	}
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	fs.swept = true
 	return nil
 }
 

@@ -153,7 +153,7 @@ func (fs *files) openSums(ino Ino, f *file, create bool) (*os.File, error) {
 	if f.sumless = !create; f.sumless {
 		return nil, nil
 	}
-	return createFile(fs.sumPath(ino))
+	return fs.create(ino, fs.sumPath(ino))
 }
 
 // tempSums is openSums for temporary use: release closes the file unless it was open before. A
