@@ -31,16 +31,21 @@ func (f File) Read(b []byte) (n int, err error) {
 	return n, failure(errno)
 }
 
+// triesPerYield take about 15 µs. To yield after each would double the time until data is noticed.
+const triesPerYield = 16
+
 // Try is Read, but does not sleep: it tries again until a time, and then returns EAGAIN. Other threads may run
 // between the attempts, but no goroutine gets its processor.
 func (f File) Try(b []byte, until time.Time) (n int, err error) {
 	var errno syscall.Errno
 	if err := f.Control(func(fd uintptr) { // only once, since it allocates memory
-		for {
+		for try := 0; ; try++ {
 			if n, errno = call(syscall.SYS_READ, fd, b); errno != syscall.EAGAIN || !time.Now().Before(until) {
 				return
 			}
-			syscall.RawSyscall(syscall.SYS_SCHED_YIELD, 0, 0, 0) // the writer may be waiting for this processor
+			if try%triesPerYield == 0 { // the writer may be waiting for this processor
+				syscall.RawSyscall(syscall.SYS_SCHED_YIELD, 0, 0, 0)
+			}
 		}
 	}); err != nil {
 		return 0, err
