@@ -30,9 +30,7 @@ var foreign = map[string][]string{
 	},
 	"memberlist transports": {"FinalAdvertiseAddr", "PacketCh", "StreamCh"},
 	"netlink filters":       {"MatchConntrackFlow"},
-	"go-fuse file systems": {
-		"GetAttr", "StatFs", "OpenDir", "FsyncDir", "ReleaseDir", "GetLk", "SetLk", "SetLkw", "CopyFileRange",
-	},
+	"go-fuse file systems":  {"CopyFileRange"},
 }
 
 // linked returns the files of all packages that are linked into a program of this

@@ -15,11 +15,9 @@ import (
 	"time"
 
 	"appliance/nfs/client"
-	"appliance/nfs/proto"
 	"appliance/nfs/rpc"
 	"appliance/raft/trim"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 )
 
@@ -86,7 +84,7 @@ func runApplet(ready *os.File) error {
 		return fmt.Errorf("volume %s does not answer: %w", s.Volume, err)
 	}
 	fs = newFileSystem(c, root)
-	dev, err := mountFUSE(fs, s.Target, s.options())
+	dev, err := mountFUSE(fs, s.Volume, s.Target, log)
 	if err != nil {
 		return fmt.Errorf("FUSE: %w", err)
 	}
@@ -126,17 +124,6 @@ func unmountOnTerm(target string, log *slog.Logger) {
 		if err != nil {
 			log.Warn("SIGTERM ignored: the mount is in use", "err", err)
 		}
-	}
-}
-
-func (s Spec) options() *fuse.MountOptions {
-	return &fuse.MountOptions{
-		FsName: s.Volume,
-		Name:   strings.TrimPrefix(fuseType, "fuse."), MaxWrite: proto.MaxIO, MaxBackground: 32,
-		EnableLocks: true, DisableXAttrs: true, DisableReadDirPlus: true,
-		ExplicitDataCacheControl: true, // see cache.go
-		DirectMountFlags:         unix.MS_NOSUID | unix.MS_NODEV,
-		ExtraCapabilities:        fuse.CAP_DIRECT_IO_ALLOW_MMAP,
 	}
 }
 

@@ -2,7 +2,9 @@ package mount
 
 import (
 	"fmt"
+	"log/slog"
 	"os"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -21,11 +23,15 @@ import (
 // which takes longer than the request.
 type device struct {
 	conn    rawio.File
-	handler *fuse.ProtocolServer
+	fs      *fileSystem
+	log     *slog.Logger
 	large   chan struct{} // one for each large buffer that has a request or waits for one
 	idle    atomic.Int32  // goroutines that wait for requests
 	running sync.WaitGroup
 	polling busyPoll
+
+	mu      sync.Mutex
+	cancels map[uint64]chan struct{} // of the requests that run and were not interrupted, by their number
 
 	ended chan struct{} // closed when the file system is not mounted any more
 	once  sync.Once
@@ -50,23 +56,24 @@ func (d *device) wait() {
 
 const (
 	smallRequest = 16 << 10 // and smaller ones do not keep their buffer
-	headers      = 4 << 10  // more than the kernel and the handler need besides data
+	headers      = 4 << 10  // more than a message needs besides data
 	maxIdle      = 4
 	maxInflight  = 16 // large requests, each of which needs proto.MaxIO bytes
 )
 
 // mountFUSE mounts a file system, and answers its requests.
-func mountFUSE(fs *fileSystem, target string, o *fuse.MountOptions) (*device, error) {
+func mountFUSE(fs *fileSystem, volume, target string, log *slog.Logger) (*device, error) {
 	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
 	}
-	options := fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0,max_read=%d,allow_other,default_permissions", fd, o.MaxWrite)
-	if err := unix.Mount(o.FsName, target, "fuse."+o.Name, o.DirectMountFlags, options); err != nil {
+	options := fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0,max_read=%d,allow_other,default_permissions", fd, proto.MaxIO)
+	if err := unix.Mount(volume, target, fuseType, unix.MS_NOSUID|unix.MS_NODEV, options); err != nil {
 		unix.Close(fd)
 		return nil, err
 	}
-	d := &device{handler: fuse.NewProtocolServer(fs, o), large: make(chan struct{}, maxInflight), ended: make(chan struct{}), polling: busyPoll{crowded: crowded}}
+	d := &device{fs: fs, log: log, large: make(chan struct{}, maxInflight), cancels: map[uint64]chan struct{}{},
+		ended: make(chan struct{}), polling: busyPoll{crowded: crowded}}
 	f := os.NewFile(uintptr(fd), "/dev/fuse") // after the mount: before, the kernel does not tell a poller of requests
 	if d.conn.RawConn, err = f.SyscallConn(); err != nil {
 		return nil, err
@@ -150,33 +157,61 @@ var (
 	largeBuffers = sync.Pool{New: func() any { b := make([]byte, proto.MaxIO+headers); return &b }}
 )
 
-func (d *device) answer(request []byte) {
-	head, pool := (*fuse.InHeader)(unsafe.Pointer(&request[0])), &smallBuffers
-	if (head.Opcode == opRead || head.Opcode == opReaddir) && (*fuse.ReadIn)(unsafe.Pointer(&request[0])).Size > smallRequest {
-		pool = &largeBuffers
+func (d *device) answer(message []byte) {
+	head, pool := (*fuse.InHeader)(unsafe.Pointer(&message[0])), &smallBuffers
+	if (head.Opcode == opRead || head.Opcode == opReaddir) && (*fuse.ReadIn)(unsafe.Pointer(head)).Size > smallRequest {
+		pool = &largeBuffers // no other request has a long reply
 	}
-	d.polling.arrived(len(request) > smallRequest || head.Opcode == opRead && pool == &largeBuffers)
+	d.polling.arrived(len(message) > smallRequest || head.Opcode == opRead && pool == &largeBuffers)
 	defer d.polling.answered()
 	b := pool.Get().(*[]byte)
 	defer pool.Put(b)
-	out := *b
-	n, st := d.handler.HandleRequest([][]byte{request}, [][]byte{out})
+	r := request{InHeader: head, in: message, out: (*b)[:0]}
+	reply := result[fuse.OutHeader](&r)
+	st := d.execute(&r)
+	if head.Opcode == opForget || head.Opcode == opBatchForget || head.Opcode == opInterrupt && st == fuse.OK {
+		return
+	}
 	if st != fuse.OK {
-		*(*fuse.OutHeader)(unsafe.Pointer(&out[0])) = fuse.OutHeader{Length: 16, Status: -int32(st), Unique: head.Unique}
-		n = 16
+		r.out = r.out[:unsafe.Sizeof(*reply)]
 	}
-	if n > 0 {
-		_ = d.conn.Control(func(fd uintptr) { // fails if the caller does not wait any more
-			syscall.RawSyscall(syscall.SYS_WRITE, fd, uintptr(unsafe.Pointer(&out[0])), uintptr(n))
-		})
-	}
+	*reply = fuse.OutHeader{Length: uint32(len(r.out)), Status: -int32(st), Unique: head.Unique}
+	_ = d.conn.Control(func(fd uintptr) { // fails if the caller does not wait any more
+		syscall.RawSyscall(syscall.SYS_WRITE, fd, uintptr(unsafe.Pointer(reply)), uintptr(reply.Length))
+	})
 }
 
-// The only requests with long replies.
-const (
-	opRead    = 15
-	opReaddir = 28
-)
+// execute executes a request, which may be interrupted meanwhile.
+func (d *device) execute(r *request) (st fuse.Status) {
+	if r.Opcode == opInterrupt {
+		cancel := d.takeCancel(args[fuse.InterruptIn](r).Unique)
+		if cancel == nil {
+			return fuse.EAGAIN // the kernel repeats it if the request has no answer yet
+		}
+		close(cancel)
+		return fuse.OK
+	}
+	r.cancel = make(chan struct{})
+	d.mu.Lock()
+	d.cancels[r.Unique] = r.cancel
+	d.mu.Unlock()
+	defer func() {
+		d.takeCancel(r.Unique)
+		if p := recover(); p != nil { // if the process ended, all programs would lose their files
+			d.log.Error("a request to the volume has failed; please report this", "opcode", r.Opcode, "panic", p, "stack", string(debug.Stack()))
+			st = fuse.EIO
+		}
+	}()
+	return d.fs.execute(r)
+}
+
+func (d *device) takeCancel(unique uint64) chan struct{} {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	cancel := d.cancels[unique]
+	delete(d.cancels, unique)
+	return cancel
+}
 
 // drop makes the kernel drop cached data of an inode; n is 0 for all after off. It may wait for requests that use the data.
 func (d *device) drop(ino uint64, off, n int64) {

@@ -21,7 +21,6 @@ import (
 // volume, the kernel caches nothing (timeouts of zero, direct I/O), so that hosts see each other's changes, such
 // as a new journal file, at once. See cache.go for the time when none does.
 type fileSystem struct {
-	fuse.RawFileSystem
 	c      *client.Client
 	kernel *device // for messages to it
 
@@ -69,11 +68,9 @@ type handle struct {
 }
 
 func newFileSystem(c *client.Client, root proto.Attr) *fileSystem {
-	return &fileSystem{RawFileSystem: fuse.NewDefaultRawFileSystem(), c: c, root: root,
+	return &fileSystem{c: c, root: root,
 		nodes: map[uint64]*node{fuse.FUSE_ROOT_ID: {lookups: 1}}, open: map[uint64]*handle{}, retries: map[uint32]*retry{}}
 }
-
-func (fs *fileSystem) String() string { return "appliance-volume" }
 
 // status converts a client error to the status for the application.
 func status(err error) fuse.Status {
@@ -332,7 +329,7 @@ func (fs *fileSystem) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name strin
 	return fs.make(cancel, &in.InHeader, name, client.Node{Kind: proto.Dir}, in.Mode, out)
 }
 
-func (fs *fileSystem) Symlink(cancel <-chan struct{}, h *fuse.InHeader, target, name string, out *fuse.EntryOut) fuse.Status {
+func (fs *fileSystem) Symlink(cancel <-chan struct{}, h *fuse.InHeader, name, target string, out *fuse.EntryOut) fuse.Status {
 	return fs.make(cancel, h, name, client.Node{Kind: proto.Lnk, Target: target}, 0o777, out)
 }
 
@@ -354,7 +351,8 @@ func (fs *fileSystem) Mknod(cancel <-chan struct{}, in *fuse.MknodIn, name strin
 	return status(f.Close(wait(cancel, &in.InHeader)))
 }
 
-func (fs *fileSystem) remove(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
+// Remove leaves the type check to the kernel, which has just looked up the name.
+func (fs *fileSystem) Remove(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
 	dir, ok := fs.fh(h.NodeId)
 	if !ok {
 		return fuse.Status(syscall.ESTALE)
@@ -362,19 +360,7 @@ func (fs *fileSystem) remove(cancel <-chan struct{}, h *fuse.InHeader, name stri
 	return statusIn(h.NodeId, fs.c.Remove(wait(cancel, h), dir, name))
 }
 
-// Unlink and Rmdir leave the type check to the kernel, which has just looked up the name.
-func (fs *fileSystem) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	return fs.remove(cancel, h, name)
-}
-
-func (fs *fileSystem) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	return fs.remove(cancel, h, name)
-}
-
-func (fs *fileSystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, newName string) fuse.Status {
-	if in.Flags != 0 {
-		return fuse.EINVAL // RENAME_NOREPLACE and RENAME_EXCHANGE do not exist in NFSv4.1
-	}
+func (fs *fileSystem) Rename(cancel <-chan struct{}, in *renameIn, oldName, newName string) fuse.Status {
 	from, ok := fs.fh(in.NodeId)
 	to, ok2 := fs.fh(in.Newdir)
 	if !ok || !ok2 {

@@ -118,10 +118,10 @@ func (fs *fileSystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Op
 	return fuse.OK
 }
 
-func (fs *fileSystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
+func (fs *fileSystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (int, fuse.Status) {
 	h := fs.get(in.Fh)
 	if h == nil || h.f == nil {
-		return nil, fuse.Status(syscall.EBADF)
+		return 0, fuse.Status(syscall.EBADF)
 	}
 	by := wait(cancel, &in.InHeader)
 	if in.ReadFlags&fuse.READ_LOCKOWNER != 0 {
@@ -129,12 +129,12 @@ func (fs *fileSystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) 
 	} else {
 		by = h.asAny(by)
 	}
-	n, err := h.f.Read(by, in.Offset, buf[:min(len(buf), int(in.Size))])
+	n, err := h.f.Read(by, in.Offset, buf)
 	if err != nil {
-		return nil, status(err)
+		return 0, status(err)
 	}
 	fs.forget(h, in.Offset, n, in.ReadFlags&fuse.READ_LOCKOWNER == 0)
-	return fuse.ReadResultData(buf[:n]), fuse.OK
+	return n, fuse.OK
 }
 
 func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
@@ -251,7 +251,8 @@ func (fs *fileSystem) left(h *handle) (owners []string) {
 // releaseFlockUnlock is FUSE_RELEASE_FLOCK_UNLOCK.
 const releaseFlockUnlock = 1 << 1
 
-func (fs *fileSystem) Release(cancel <-chan struct{}, in *fuse.ReleaseIn) {
+// Release ends the handle of a file or directory.
+func (fs *fileSystem) Release(in *fuse.ReleaseIn) {
 	h := fs.get(in.Fh)
 	if h == nil {
 		return
@@ -355,15 +356,13 @@ func (fs *fileSystem) setLock(cancel <-chan struct{}, in *fuse.LkIn, lock func(*
 	return status(err)
 }
 
-func (fs *fileSystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+func (fs *fileSystem) OpenDir(in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	if _, ok := fs.fh(in.NodeId); !ok {
 		return fuse.Status(syscall.ESTALE)
 	}
 	out.Fh = fs.add(&handle{ino: in.NodeId})
 	return fuse.OK
 }
-
-func (fs *fileSystem) ReleaseDir(in *fuse.ReleaseIn) { fs.take(in.Fh) }
 
 // maxListed limits the names that an open directory remembers.
 const maxListed = 1 << 20
