@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
@@ -31,7 +32,7 @@ type device struct {
 	polling busyPoll
 
 	mu      sync.Mutex
-	cancels map[uint64]chan struct{} // of the requests that run and were not interrupted, by their number
+	cancels map[uint64]chan struct{} // of the requests that run, by their number; nil after an interrupt
 
 	ended chan struct{} // closed when the file system is not mounted any more
 	once  sync.Once
@@ -184,19 +185,20 @@ func (d *device) answer(message []byte) {
 // execute executes a request, which may be interrupted meanwhile.
 func (d *device) execute(r *request) (st fuse.Status) {
 	if r.Opcode == opInterrupt {
-		cancel := d.takeCancel(args[fuse.InterruptIn](r).Unique)
-		if cancel == nil {
-			return fuse.EAGAIN // the kernel repeats it if the request has no answer yet
+		if d.interrupt(args[fuse.InterruptIn](r).Unique) {
+			return fuse.OK
 		}
-		close(cancel)
-		return fuse.OK
+		runtime.Gosched()  // for the goroutine that has read the request, or is about to reply
+		return fuse.EAGAIN // the kernel repeats it if the request has no answer yet
 	}
 	r.cancel = make(chan struct{})
 	d.mu.Lock()
 	d.cancels[r.Unique] = r.cancel
 	d.mu.Unlock()
 	defer func() {
-		d.takeCancel(r.Unique)
+		d.mu.Lock()
+		delete(d.cancels, r.Unique)
+		d.mu.Unlock()
 		if p := recover(); p != nil { // if the process ended, all programs would lose their files
 			d.log.Error("a request to the volume has failed; please report this", "opcode", r.Opcode, "panic", p, "stack", string(debug.Stack()))
 			st = fuse.EIO
@@ -205,12 +207,16 @@ func (d *device) execute(r *request) (st fuse.Status) {
 	return d.fs.execute(r)
 }
 
-func (d *device) takeCancel(unique uint64) chan struct{} {
+// interrupt tells a request that its caller has got a signal, unless it has been told. It reports whether the request runs.
+func (d *device) interrupt(unique uint64) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	cancel := d.cancels[unique]
-	delete(d.cancels, unique)
-	return cancel
+	cancel, runs := d.cancels[unique]
+	if cancel != nil {
+		close(cancel)
+		d.cancels[unique] = nil
+	}
+	return runs
 }
 
 // drop makes the kernel drop cached data of an inode; n is 0 for all after off. It may wait for requests that use the data.

@@ -2,14 +2,18 @@ package mount
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"log/slog"
+	"net"
 	"os"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"appliance/nfs/client"
 	"appliance/nfs/proto"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -144,5 +148,26 @@ func TestRequestsThatFail(t *testing.T) {
 		if got := ask(c.message); !bytes.Equal(got, want) || len(d.cancels) > 0 {
 			t.Errorf("%s: the reply is %x, want %x; %d requests still run", name, got, want, len(d.cancels))
 		}
+	}
+}
+
+// The kernel repeats an interrupt after EAGAIN, before all other requests. So none may get that while its request waits.
+func TestInterruptsOfAWaitingRequestGetNoReply(t *testing.T) {
+	d, ask := deviceWithoutKernel(t)
+	waiting := make(chan struct{})
+	dialed := sync.OnceFunc(func() { close(waiting) })
+	d.fs.c = client.New(client.Config{Dial: func(context.Context) (net.Conn, error) { dialed(); return nil, syscall.ECONNREFUSED }})
+	statfs, interrupt := message(t, opStatfs), message(t, opInterrupt, uint64(2))
+	d.running.Go(func() { d.answer(statfs) })
+	<-waiting
+	for i := range 3 {
+		if reply := ask(interrupt); len(reply) > 0 {
+			t.Errorf("interrupt %d gets %x", i+1, reply)
+		}
+	}
+	d.fs.c.Close()
+	d.running.Wait()
+	if len(d.cancels) > 0 {
+		t.Error("the request is remembered after its end")
 	}
 }
