@@ -221,6 +221,7 @@ func (s *Server) Position(ctx context.Context, name string) (store.Position, err
 func (s *Server) position(name string, p *place) (store.Position, error) {
 	p.use.Lock()
 	defer p.use.Unlock()
+	defer s.positions.Forget(name) // whoever asks after the unlock must not share this answer: it may be outdated
 	if _, err := s.export(name); err == nil {
 		return store.Position{}, errBusy
 	}
