@@ -323,6 +323,8 @@ func (fs *files) truncate(f *file, r *Record, old uint64) error {
 func (fs *files) remove(ino Ino) error {
 	f := fs.acquire(ino)
 	defer fs.release(f)
+	f.once.Lock() // a checkpoint may be creating the checksum file
+	defer f.once.Unlock()
 	fs.mu.Lock()
 	f.freed = ino
 	none := fs.swept && ino > fs.highest

@@ -51,3 +51,21 @@ func swept(t *testing.T, v *Volume) *Volume {
 	}
 	return v
 }
+
+// A copy may free an inode after its checkpoint has decided to store the checksums.
+func TestCheckpointCreatesNoFileForAFreedInode(t *testing.T) {
+	dir := t.TempDir()
+	v := swept(t, open(t, dir, Options{}))
+	defer v.Close()
+	ino := create(t, v, "f")
+	put(t, v, ino, 0, []byte("data"))
+	f := v.files.acquire(ino)
+	defer v.files.release(f)
+	unlink(t, v, "f")
+	v.emptyTrash(t.Context())
+	_, release, err := v.files.tempSums(ino, f, true)
+	release()
+	if left, _ := filepath.Glob(dir + "/*/*/*"); len(left) > 0 || err != nil {
+		t.Errorf("%q are left: %v", left, err)
+	}
+}

@@ -140,8 +140,8 @@ func (fs *files) sumFile(ino Ino, f *file) (*os.File, error) {
 	return s, nil
 }
 
-// openSums opens the checksum file of a data file; nil if there is none and create is false. Called
-// with once held.
+// openSums opens the checksum file of a data file; nil if there is none, and create is false or the inode freed.
+// Called with once held.
 func (fs *files) openSums(ino Ino, f *file, create bool) (*os.File, error) {
 	if fs.closed.Load() {
 		return nil, errClosed
@@ -150,7 +150,10 @@ func (fs *files) openSums(ino Ino, f *file, create bool) (*os.File, error) {
 	if !errors.Is(err, os.ErrNotExist) {
 		return s, err
 	}
-	if f.sumless = !create; f.sumless {
+	fs.mu.Lock()
+	f.sumless = !create || f.freed != 0
+	fs.mu.Unlock()
+	if f.sumless {
 		return nil, nil
 	}
 	return fs.create(ino, fs.sumPath(ino))
@@ -250,7 +253,7 @@ func (fs *files) verifyKept(ino Ino, f *file, size, off, n uint64) error {
 // storeSums writes the checksums of the blocks that had changed when the checkpoint began. The caller syncs the directory.
 func (fs *files) storeSums(ino Ino, f *file) error {
 	fs.mu.Lock()
-	closing, any := f.closing, len(f.recent) > 0 && f.freed == 0
+	closing, any := f.closing, len(f.recent) > 0
 	fs.mu.Unlock()
 	if closing.empty() {
 		return nil
