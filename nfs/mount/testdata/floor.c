@@ -5,6 +5,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/fuse.h>
+#include <sched.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mount.h>
@@ -144,12 +145,14 @@ int main(void) {
 	snprintf(options, sizeof options, "fd=%d,rootmode=40000,user_id=0,group_id=0", dev);
 	must(mkdir("mount", 0700), "mkdir");
 	must(mount("floor", "mount", "fuse", 0, options), "mount");
-	if (must(fork(), "fork") == 0) {
+	pid_t server = must(fork(), "fork");
+	if (server == 0) {
 		close(conn[0]);
 		serve(conn[1], data);
 		return 0;
 	}
-	if (must(fork(), "fork") == 0) {
+	pid_t client = must(fork(), "fork");
+	if (client == 0) {
 		answer(dev, conn[0]);
 		return 0;
 	}
@@ -158,4 +161,13 @@ int main(void) {
 	compare("fsync", small_write, volume);
 	compare("write", large_write, volume);
 	compare("read", cached_read, volume);
+
+	// No process wakes another processor then. A volume cannot arrange that, since it would have to bind the app, too.
+	cpu_set_t one;
+	CPU_ZERO(&one);
+	CPU_SET(sched_getcpu(), &one);
+	pid_t all[] = {getpid(), server, client};
+	for (int i = 0; i < 3; i++)
+		must(sched_setaffinity(all[i], sizeof one, &one), "sched_setaffinity");
+	compare("fsync on one processor", small_write, volume);
 }
