@@ -35,6 +35,13 @@ func (cn *conn) close() {
 	})
 }
 
+// pending returns the number of requests without a reply.
+func (cn *conn) pending() int {
+	cn.mu.Lock()
+	defer cn.mu.Unlock()
+	return len(cn.wait)
+}
+
 // oldest returns the age of the oldest pending request.
 func (cn *conn) oldest() (age time.Duration) {
 	cn.mu.Lock()
@@ -106,11 +113,17 @@ func (cn *conn) end() {
 	}
 }
 
-func (cn *conn) send(rec net.Buffers) error {
+// send sends a request, or closes the connection.
+func (cn *conn) send(o *ops) {
 	cn.wmu.Lock()
 	defer cn.wmu.Unlock()
 	cn.c.SetWriteDeadline(time.Now().Add(replyTimeout))
-	return cn.c.WriteAll(rec)
+	if cn.c.WriteAll(o.packet()) != nil {
+		cn.close()
+	}
+	if o.sent != nil {
+		o.sent()
+	}
 }
 
 // connected returns the current connection; nil: there is none.
@@ -200,13 +213,10 @@ func (c *Client) exchange(by Caller, o *ops) ([]byte, error) {
 			cn.close()
 			continue
 		}
-		err = cn.send(o.packet())
-		if o.sent != nil {
-			o.sent()
-		}
-		if err != nil {
-			cn.close()
-			continue
+		if by.C == nil || cn.pending() == 1 { // the socket has room for one request
+			cn.send(o)
+		} else { // a server that is frozen takes no more, and the caller may be killed meanwhile
+			go cn.send(o) // ends with the connection at the latest
 		}
 		rep, err := receive(by, ch, c.ctx.Done()) // neither if the connection broke
 		if rep != nil {

@@ -60,7 +60,7 @@ type delegation struct {
 	wake      chan struct{} // for stream: there are changes to send
 	filled    chan struct{} // for gather: they fill a request
 
-	writing sync.Mutex // held from the copy of data until its change has a number
+	writing chan struct{} // has a value from the copy of data until its change has a number
 
 	mu     sync.Mutex           // after the lock of tree
 	queue  []change             // that are not durable
@@ -162,7 +162,7 @@ func (c *Client) tryTake() {
 // take asks for the volume.
 func (c *Client) take() error {
 	d := &delegation{c: c, lost: make(chan struct{}), quit: make(chan struct{}), over: make(chan struct{}), wake: make(chan struct{}, 1),
-		filled: make(chan struct{}, 1), moved: make(chan struct{}), habits: map[string]steps{}, ahead: map[uint32]uint32{}, begun: time.Now()}
+		writing: make(chan struct{}, 1), filled: make(chan struct{}, 1), moved: make(chan struct{}), habits: map[string]steps{}, ahead: map[uint32]uint32{}, begun: time.Now()}
 	rand.Read(d.id[:])
 	if _, err := d.ask(c.clientNumber(), proto.DelegateProbe); err != nil {
 		return err

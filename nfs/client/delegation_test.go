@@ -58,7 +58,7 @@ func (c instant) Close() error {
 func newDelegation(t *testing.T) *delegation {
 	c := New(Config{Owner: "a"})
 	d := &delegation{c: c, begun: time.Now(), lost: make(chan struct{}), wake: make(chan struct{}, 1), moved: make(chan struct{}),
-		ahead: map[uint32]uint32{}, data: &c.ring, next: 1, done: 1, saved: 1, sure: 1}
+		writing: make(chan struct{}, 1), ahead: map[uint32]uint32{}, data: &c.ring, next: 1, done: 1, saved: 1, sure: 1}
 	var err error
 	if d.tree, err = store.NewReplica(store.NewTable(0o755, 0, 0, 0).Encode(), 0, d.record); err != nil {
 		t.Fatal(err)

@@ -222,8 +222,10 @@ func (d *delegation) write(by Caller, f *File, off uint64, data []byte) error {
 }
 
 func (d *delegation) queueWrite(by Caller, f *File, off uint64, data []byte) error {
-	d.writing.Lock()
-	defer d.writing.Unlock()
+	if err := d.c.acquire(by, d.writing); err != nil { // its holder may wait for the server
+		return err
+	}
+	defer func() { <-d.writing }()
 	kept, before, err := d.keep(by, data)
 	if err != nil {
 		return err

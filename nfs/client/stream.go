@@ -228,10 +228,7 @@ func (b *batch) post() bool {
 	}) {
 		return false
 	}
-	if cn.send(o.packet()) != nil {
-		cn.close()
-	}
-	b.pass()
+	cn.send(o)
 	return true
 }
 

@@ -1,6 +1,7 @@
 package mount
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"os"
@@ -12,10 +13,12 @@ import (
 	"time"
 	"unsafe"
 
+	"appliance/nfs/buffer"
 	"appliance/nfs/proto"
 	"appliance/raft/rawio"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 )
 
@@ -26,8 +29,9 @@ type device struct {
 	conn    rawio.File
 	fs      *fileSystem
 	log     *slog.Logger
-	large   chan struct{} // one for each large buffer that has a request or waits for one
-	idle    atomic.Int32  // goroutines that wait for requests
+	large   *semaphore.Weighted // see maxLarge
+	copied  *semaphore.Weighted // see maxCopied
+	idle    atomic.Int32        // goroutines that wait for requests
 	running sync.WaitGroup
 	polling busyPoll
 
@@ -59,7 +63,8 @@ const (
 	smallRequest = 16 << 10 // and smaller ones do not keep their buffer
 	headers      = 4 << 10  // more than a message needs besides data
 	maxIdle      = 4
-	maxInflight  = 16 // large requests, each of which needs proto.MaxIO bytes
+	maxLarge     = 16        // large requests that keep their buffer, whatever their size
+	maxCopied    = 256 << 20 // bytes of the others
 )
 
 // mountFUSE mounts a file system, and answers its requests.
@@ -73,8 +78,8 @@ func mountFUSE(fs *fileSystem, volume, target string, log *slog.Logger) (*device
 		unix.Close(fd)
 		return nil, err
 	}
-	d := &device{fs: fs, log: log, large: make(chan struct{}, maxInflight), cancels: map[uint64]chan struct{}{},
-		ended: make(chan struct{}), polling: busyPoll{crowded: crowded}}
+	d := &device{fs: fs, log: log, large: semaphore.NewWeighted(maxLarge), copied: semaphore.NewWeighted(maxCopied),
+		cancels: map[uint64]chan struct{}{}, ended: make(chan struct{}), polling: busyPoll{crowded: crowded}}
 	f := os.NewFile(uintptr(fd), "/dev/fuse") // after the mount: before, the kernel does not tell a poller of requests
 	if d.conn.RawConn, err = f.SyscallConn(); err != nil {
 		return nil, err
@@ -100,33 +105,23 @@ func readAhead(target string) {
 	}
 }
 
-// serve answers requests. There is always another goroutine that waits for one.
+// serve answers requests. There is always another goroutine that waits for one, also while the server is away: signals
+// come as requests, too.
 func (d *device) serve() {
 	for {
-		d.large <- struct{}{}
 		b := largeBuffers.Get().(*[]byte)
 		n, err := d.read(*b)
 		if err != nil {
-			d.release(b)
 			d.once.Do(func() { close(d.ended) })
 			return
 		}
-		request, small := (*b)[:n], (*[]byte)(nil)
-		if n <= smallRequest {
-			small = smallBuffers.Get().(*[]byte)
-			request = (*small)[:copy(*small, request)]
-			d.release(b)
-		}
+		request, release := d.keep(b, n)
 		if d.idle.Add(-1) == 0 {
 			d.idle.Add(1)
 			d.running.Go(d.serve)
 		}
 		d.answer(request)
-		if small != nil {
-			smallBuffers.Put(small)
-		} else {
-			d.release(b)
-		}
+		release()
 		if d.idle.Add(1) > maxIdle {
 			d.idle.Add(-1)
 			return
@@ -134,9 +129,22 @@ func (d *device) serve() {
 	}
 }
 
-func (d *device) release(b *[]byte) {
-	largeBuffers.Put(b)
-	<-d.large
+// keep takes a large buffer with a request of n bytes, and returns the request in memory that is valid until release. It
+// waits only at maxCopied.
+func (d *device) keep(b *[]byte, n int) (request []byte, release func()) {
+	request = (*b)[:n]
+	if n > smallRequest && d.large.TryAcquire(1) {
+		return request, func() { largeBuffers.Put(b); d.large.Release(1) }
+	}
+	defer largeBuffers.Put(b)
+	if n <= smallRequest {
+		small := smallBuffers.Get().(*[]byte)
+		return (*small)[:copy(*small, request)], func() { smallBuffers.Put(small) }
+	}
+	_ = d.copied.Acquire(context.Background(), int64(n)) // fails only with its context
+	own := buffer.Get(n)
+	copy(own, request)
+	return own, func() { buffer.Free(own); d.copied.Release(int64(n)) }
 }
 
 // read returns an error when the file system has been unmounted.

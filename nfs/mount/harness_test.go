@@ -57,7 +57,7 @@ func TestMain(m *testing.M) {
 // tests have open on its volume.
 const superviseEnv = "APPLIANCE_TEST_SUPERVISE"
 
-// supervise answers each line of its input, "start" or "kill", with another one when that is done.
+// supervise answers each line of its input, "start", "freeze" or "kill", with another one when that is done.
 func supervise() {
 	os.Unsetenv(superviseEnv)
 	var cmd *exec.Cmd
@@ -68,8 +68,12 @@ func supervise() {
 		}
 	}
 	for in := bufio.NewScanner(os.Stdin); in.Scan(); {
-		kill()
-		cmd = nil
+		if in.Text() == "freeze" {
+			cmd.Process.Signal(syscall.SIGSTOP)
+		} else {
+			kill()
+			cmd = nil
+		}
 		if in.Text() == "start" {
 			cmd = exec.Command("/proc/self/exe")
 			cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr

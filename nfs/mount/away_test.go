@@ -1,0 +1,126 @@
+package mount
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// TestKillWhileServerAway tests that processes that wait for a hard mount can be killed.
+func TestKillWhileServerAway(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	d := v.mount(1)
+	must(t, os.WriteFile(d+"/f", []byte("x"), 0o644))
+	v.kill()
+	cmd := exec.Command("cat", d+"/f")
+	must(t, cmd.Start())
+	exited := make(chan error, 1)
+	go func() { exited <- cmd.Wait() }()
+	select {
+	case err := <-exited:
+		t.Fatalf("a hard mount responded without its server: %v", err)
+	case <-time.After(200 * time.Millisecond):
+	}
+	cmd.Process.Kill()
+	select {
+	case <-exited:
+	case <-time.After(5 * time.Second):
+		t.Fatal("SIGKILL has no effect")
+	}
+	v.start()
+	wantContent(t, d+"/f", "x")
+}
+
+// A container whose volume is already mounted must start while the volume's server is down; only
+// its reads and writes wait.
+func TestMountPointWorksWithoutServer(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	d := v.mount(1)
+	must(t, os.WriteFile(d+"/f", []byte("x"), 0o644))
+	before, err := os.Stat(d)
+	must(t, err)
+	v.kill()
+	withoutServer(t, "Mount", func() error { return Mount(context.Background(), v.spec(1)) })
+	withoutServer(t, "a look at the mount point", func() error {
+		now, err := os.Stat(d)
+		if err == nil && now.Mode() != before.Mode() {
+			err = fmt.Errorf("mode %s, before %s", now.Mode(), before.Mode())
+		}
+		return err
+	})
+	at := filepath.Join(v.dir, "container")
+	must(t, os.Mkdir(at, 0o755))
+	withoutServer(t, "a bind mount", func() error { return unix.Mount(d, at, "", unix.MS_BIND, "") })
+	t.Cleanup(func() { unix.Unmount(at, unix.MNT_DETACH) })
+	v.start()
+	wantContent(t, at+"/f", "x")
+}
+
+// writer has its file open, and writes pieces of a size to it from when its input ends.
+const writer = `exec 3>"$1"; echo; read -r _; exec dd if=/dev/zero bs="$2" >&3`
+
+// However many programs wait for a server with their data, each can be killed, and others can start on the mount.
+func TestManyWritersCanBeKilledWhileServerAway(t *testing.T) { // not parallel, since it starts processes: see volume.later
+	for _, hosts := range []int{1, 2} {
+		for _, fault := range []string{"kill", "freeze"} {
+			for _, size := range []int{64 << 10, 1 << 20} {
+				t.Run(fmt.Sprintf("%d hosts, %s, %d bytes", hosts, fault, size), func(t *testing.T) {
+					v := newVolume(t)
+					dir := v.mount(1)
+					if v.alone(1); hosts > 1 {
+						must(t, os.WriteFile(v.mount(2)+"/other", nil, 0o644))
+					}
+					writers, begin := startWriters(t, dir, 3*maxLarge, size)
+					v.ask(fault)
+					defer v.start()
+					begin()
+					time.Sleep(time.Second) // fewer would wait on a slow machine, which fails nothing
+					withoutServer(t, "a look at the mount point", func() error { _, err := os.Stat(dir); return err })
+					for i, w := range writers { // one by one: none may wait for another
+						withoutServer(t, fmt.Sprint("killed writer ", i), func() error { defer w.Wait(); return w.Process.Kill() })
+					}
+				})
+			}
+		}
+	}
+}
+
+func startWriters(t *testing.T, dir string, n, size int) (writers []*exec.Cmd, begin func() error) {
+	input, end, err := os.Pipe()
+	must(t, err)
+	t.Cleanup(func() { input.Close(); end.Close() })
+	for i := range n {
+		w := exec.CommandContext(t.Context(), "sh", "-c", writer, "sh", fmt.Sprint(dir, "/", i), strconv.Itoa(size))
+		w.Stdin = input
+		out, err := w.StdoutPipe()
+		must(t, err)
+		must(t, w.Start())
+		_, err = bufio.NewReader(out).ReadString('\n')
+		must(t, err)
+		writers = append(writers, w)
+	}
+	return writers, end.Close
+}
+
+// withoutServer fails the test if something waits for a server that is away.
+func withoutServer(t *testing.T, what string, do func() error) {
+	t.Helper()
+	done := make(chan error, 1)
+	go func() { done <- do() }()
+	select {
+	case err := <-done:
+		must(t, err)
+	case <-time.After(10 * rootTimeout):
+		t.Fatalf("%s waits for the server", what)
+	}
+}
