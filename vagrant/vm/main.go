@@ -82,7 +82,7 @@ func (t *test) run(ctx context.Context) error {
 		return err
 	}
 	vm1, vm2 := t.guests[0], t.guests[1]
-	if err := t.sizedVolumes(ctx, vm2); err != nil {
+	if err := both(func() error { return t.fuseClient(ctx, vm1) }, func() error { return t.sizedVolumes(ctx, vm2) }); err != nil {
 		return err
 	}
 	if err := both(func() error { return t.kernelClient(ctx, vm1) }, func() error { return t.firstMaster(ctx, vm2) }); err != nil {

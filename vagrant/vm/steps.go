@@ -28,6 +28,17 @@ func (t *test) kernelClient(ctx context.Context, g *guest) error {
 	return nil
 }
 
+// fuseClient runs some of them with FUSE, whose features and messages depend on the kernel's version.
+func (t *test) fuseClient(ctx context.Context, g *guest) error {
+	const some = "TestPOSIX|TestAnyNameIsUsable|TestCallsWithoutARequestOfTheirOwn|TestKillWhileServerAway"
+	out, err := g.run(ctx, "cd /tmp && CI=true /vagrant/bin/mount.test -test.v -test.timeout 10m -test.parallel 1 -test.run '^("+some+")$'")
+	if err != nil {
+		return fmt.Errorf("tests of FUSE: %w", err)
+	}
+	t.say("%s: FUSE passes %d tests of files, locks and signals", g.name, strings.Count(out, "--- PASS"))
+	return nil
+}
+
 // sizedVolumes runs the tests of loopfs with all capabilities, which root lacks in containers.
 func (t *test) sizedVolumes(ctx context.Context, g *guest) error {
 	if _, err := g.run(ctx, "cd /tmp && CI=true /vagrant/bin/loopfs.test -test.timeout 5m"); err != nil {
