@@ -111,7 +111,7 @@ func (a *app) backupCreateCmd() *cobra.Command {
 		Long: `Make a backup, and the repository if there is none. You choose its password then; use
 at least 8 characters. A backup that was interrupted is continued by the next one. The
 exit code is 1 if a part could not be read or is damaged, or a command of an app has
-failed; the backup has the others.`,
+failed; the backup has the others. A directory for the repository must exist already.`,
 		Example: "  appliance backup create /mnt/backup --keep 30"}
 	request := a.backupFlags(cmd, true)
 	keep := cmd.Flags().Int("keep", 0, "delete the oldest backups of this cluster until so many are left; 0 keeps all")

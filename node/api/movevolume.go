@@ -35,7 +35,7 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 	name, snap := in.Name, s.Store.Snapshot()
 	v := state.Volumes.Get(snap, name)
 	if v == nil {
-		return nil, model.Errorf(model.CodeNotFound, "no volume is called %s", name).Try("list them with: appliance volumes")
+		return nil, model.UnknownVolume(name)
 	}
 	if v.Local {
 		return nil, model.Errorf(model.CodeConflict, "volume %s cannot move", name).Because("it is local: only the disk of %s has it", nodeName(snap, v.Primary)).

@@ -46,7 +46,7 @@ func (s *Server) removeVolume(w http.ResponseWriter, r *http.Request) error {
 	c := &command.DeleteVolume{Name: name, At: time.Now().UTC()}
 	switch {
 	case state.Volumes.Get(snap, name) == nil:
-		return model.Errorf(model.CodeNotFound, "no volume is called %s", name).Try("list them with: appliance volumes")
+		return model.UnknownVolume(name)
 	case command.Level(c) > command.ClusterLevel(snap):
 		return model.Errorf(model.CodeConflict, "volume %s cannot be removed now", name).
 			Because("an upgrade is in progress, and masters of the older version would keep its data").Try("finish the upgrade first; see what is missing: appliance upgrade")

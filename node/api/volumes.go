@@ -161,7 +161,7 @@ func (s *Server) volumeFiles(w http.ResponseWriter, r *http.Request) error {
 	name, do := r.PathValue("name"), shell.Action(r.PathValue("do"))
 	vol := state.Volumes.Get(s.Store.Snapshot(), name)
 	if vol == nil {
-		return model.Errorf(model.CodeNotFound, "no volume is called %s", name).Try("list them with: appliance volumes")
+		return model.UnknownVolume(name)
 	}
 	what := map[shell.Action]string{shell.ActionList: "", shell.ActionPack: "files are copied out of it", shell.ActionUnpack: "files are copied into it"}
 	text, ok := what[do]

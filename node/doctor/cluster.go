@@ -255,7 +255,7 @@ func checkBackup(s *Sample, _ Previous) []Finding {
 // LastBackup describes the time of the last backup that was complete and could be read.
 func LastBackup(at, now time.Time) string {
 	if at.IsZero() {
-		return "no complete backup was ever made"
+		return "this cluster has made no complete backup"
 	}
 	return "the last complete backup is from " + at.Local().Format("2006-01-02 15:04 MST") + ", " + Ago(max(0, now.Sub(at))) + " ago"
 }

@@ -395,6 +395,18 @@ func TestSlashAtTheEndMeansADirectory(t *testing.T) {
 	expect(t, to, map[string]string{"f": "old"})
 }
 
+func TestDirectoryReplacesNoFile(t *testing.T) {
+	var archive bytes.Buffer
+	if err := Pack(&archive, tree(t, map[string]string{"d/a": "new"}), "d"); err != nil {
+		t.Fatal(err)
+	}
+	to := tree(t, map[string]string{"f": "old"})
+	if err := Unpack(&archive, to, "f", Belonging(-1, -1)); err == nil || !strings.Contains(err.Error(), "not a directory") {
+		t.Errorf("a directory onto a file: %v", err)
+	}
+	expect(t, to, map[string]string{"f": "old"})
+}
+
 func TestCompressedArchive(t *testing.T) {
 	files := map[string]string{"a": "one"}
 	archive := tarOf(t, tree(t, files), "-z", "a")

@@ -210,8 +210,11 @@ func (u *unpacker) one(h *tar.Header, content io.Reader) error {
 	switch h.Typeflag {
 	case tar.TypeDir:
 		if err := u.tree.Mkdir(name, fs.FileMode(h.Mode).Perm()|0o700); err != nil {
-			if info, _ := u.tree.Lstat(name); info == nil || !info.IsDir() {
+			if info, _ := u.tree.Lstat(name); info == nil {
 				return err
+			} else if !info.IsDir() {
+				return model.Errorf(model.CodeConflict, "a directory cannot be copied to %s", name).Because("that exists, and is not a directory").
+					Try("remove it, or name another destination")
 			}
 		}
 		dir := *h

@@ -90,9 +90,9 @@ func (v *Service) clone(ctx context.Context, from, to string, replace bool, sett
 	source, old := state.Volumes.Get(snap, from), state.Volumes.Get(snap, to)
 	switch {
 	case source == nil:
-		return missing(from)
+		return model.UnknownVolume(from)
 	case old == nil && replace:
-		return missing(to)
+		return model.UnknownVolume(to)
 	case source.Local || old != nil && old.Local:
 		return model.Errorf(model.CodeConflict, "volume %s cannot be copied to %s", from, to).Because("local volumes are directories on the disks of their nodes").
 			Try("copy files with appliance volumes cp")
@@ -108,7 +108,7 @@ func (v *Service) clone(ctx context.Context, from, to string, replace bool, sett
 	made, err := v.duplicate(ctx, source, to)
 	like := settings(*source)
 	if err == nil && like == nil {
-		err = missing(to)
+		err = model.UnknownVolume(to)
 	}
 	return v.finish(ctx, made, err, like, replace)
 }
@@ -164,10 +164,6 @@ func (v *Service) install(ctx context.Context, made model.Volume, replace bool) 
 		return false, taken(made.Name)
 	}
 	return false, nil
-}
-
-func missing(name string) error {
-	return model.Errorf(model.CodeNotFound, "no volume is called %s", name).Try("list them with: appliance volumes")
 }
 
 func taken(name string) *model.Error {

@@ -77,7 +77,7 @@ type MoveVolume struct {
 func (c *MoveVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	old := state.Volumes.Get(&tx.Snapshot, c.Name)
 	if old == nil {
-		return nil, unknownVolume(c.Name)
+		return nil, model.UnknownVolume(c.Name)
 	}
 	if old.Local {
 		return nil, model.Errorf(model.CodeConflict, "volume %s cannot move", c.Name).Because("it is on the disk of one node only")
@@ -123,7 +123,7 @@ func (c *ResizeVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	old := state.Volumes.Get(&tx.Snapshot, c.Name)
 	switch {
 	case old == nil:
-		return nil, unknownVolume(c.Name)
+		return nil, model.UnknownVolume(c.Name)
 	case old.Local && old.MaxBytes == 0:
 		return nil, model.Errorf(model.CodeConflict, "volume %s cannot have a limit", c.Name).Because("it is a directory on the disk of one node")
 	case old.Local:
@@ -194,7 +194,7 @@ func (c *DeleteVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	}
 	old := state.Volumes.Get(&tx.Snapshot, c.Name)
 	if old == nil {
-		return nil, unknownVolume(c.Name)
+		return nil, model.UnknownVolume(c.Name)
 	}
 	state.Volumes.Delete(tx, index, c.Name)
 	if ClusterLevel(&tx.Snapshot) < LevelVolumeIdentity {
@@ -275,8 +275,4 @@ func forgetVolumeData(tx *state.Tx, index uint64, node string) {
 	for _, row := range collect(state.RemovedVolumes.All(&tx.Snapshot)) {
 		freed(tx, index, row, node)
 	}
-}
-
-func unknownVolume(name string) *model.Error {
-	return model.Errorf(model.CodeNotFound, "no volume is called %s", name)
 }

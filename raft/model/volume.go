@@ -18,6 +18,11 @@ var volumeName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,62}$`)
 // ValidVolumeName reports whether a volume can have this name, which has no marks.
 func ValidVolumeName(name string) bool { return volumeName.MatchString(name) }
 
+// UnknownVolume returns the error for a name that no volume has.
+func UnknownVolume(name string) *Error {
+	return Errorf(CodeNotFound, "no volume is called %s", name).Try("list them with: appliance volumes")
+}
+
 // PerInstance reports whether every instance mounts a volume of its own.
 func (m VolumeMount) PerInstance() bool { return strings.Contains(m.Name, instanceMark) }
 

@@ -74,7 +74,7 @@ func TestCareOfVolumes(t *testing.T) {
 	c.refuses("no space left", "volumes", "cp", large, "trial:/large")
 
 	c.write(user, "last")
-	c.says("no complete backup was ever made", "doctor")
+	c.says("this cluster has made no complete backup", "doctor")
 	c.must("lab", "exec", "mm1", "mkdir", repository)
 	c.must("backup", "create", repository, "--password-file", password)
 	c.says("the last complete backup is from", "doctor")
