@@ -213,7 +213,7 @@ func (c *Client) exchange(by Caller, o *ops) ([]byte, error) {
 			cn.close()
 			continue
 		}
-		if by.C == nil || cn.pending() == 1 { // the socket has room for one request
+		if by.C == nil || cn.pending() == 1 { // nobody can interrupt it, or the socket is empty and has room
 			cn.send(o)
 		} else { // a server that is frozen takes no more, and the caller may be killed meanwhile
 			go cn.send(o) // ends with the connection at the latest

@@ -36,7 +36,7 @@ type files struct {
 	log    *wal           // nil until it has been replayed
 	closed atomic.Bool    // no file is opened any more
 
-	swept   bool // sweep has seen all files from before the start
+	swept   bool // sweep has seen all files from before the start; guarded by mu, like highest
 	highest Ino  // then no inode with a higher number has a data file or a checksum file
 
 	unsynced map[string]bool    // directories with files that were synced; used only by sync
@@ -208,11 +208,12 @@ func (f *file) isOpen() bool {
 
 // create creates the data file or the checksum file of an inode.
 func (fs *files) create(ino Ino, path string) (*os.File, error) {
-	fs.mayExist(ino)
+	fs.noteFile(ino)
 	return createFile(path)
 }
 
-func (fs *files) mayExist(ino Ino) {
+// noteFile records that an inode may have a file, so that remove looks for it.
+func (fs *files) noteFile(ino Ino) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	fs.highest = max(fs.highest, ino)
@@ -358,8 +359,13 @@ func (fs *files) sweep(ctx context.Context, owned func(Ino) bool) error {
 					return nil
 				}
 				ino, err := strconv.ParseUint(n.Name(), 10, 64)
-				if err == nil && (owned(Ino(ino)) || fs.remove(Ino(ino)) != nil) {
-					fs.mayExist(Ino(ino))
+				if err != nil {
+					continue
+				}
+				if owned(Ino(ino)) {
+					fs.noteFile(Ino(ino))
+				} else if err := fs.remove(Ino(ino)); err != nil {
+					fs.noteFile(Ino(ino))
 				}
 			}
 		}
