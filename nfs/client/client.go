@@ -5,6 +5,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -69,6 +70,7 @@ type Client struct {
 	free     chan *slot
 	nslots   int
 	lease    time.Duration
+	begun    chan struct{} // for renew: there is a first session
 
 	smu       sync.Mutex // guards the maps; never held during a request
 	opens     map[*openState]bool
@@ -105,7 +107,8 @@ func New(cfg Config) *Client {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	c := &Client{cfg: cfg, fenced: make(chan struct{}), dialing: make(chan struct{}, 1), lease: defaultLease, opens: map[*openState]bool{}, files: map[uint64]*File{}}
+	c := &Client{cfg: cfg, fenced: make(chan struct{}), dialing: make(chan struct{}, 1), begun: make(chan struct{}, 1),
+		lease: defaultLease, opens: map[*openState]bool{}, files: map[uint64]*File{}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.wg.Add(1)
 	go c.renew()
@@ -118,6 +121,11 @@ func (c *Client) Fenced() <-chan struct{} { return c.fenced }
 
 // Close ends the session if the server can be reached now, and closes the client in any case.
 func (c *Client) Close() {
+	c.cmu.Lock()
+	if c.conn == nil { // there is no session to end, but recover may still try to begin one
+		c.cancel()
+	}
+	c.cmu.Unlock()
 	done := make(chan struct{})
 	go func() {
 		select {
@@ -156,6 +164,8 @@ func (c *Client) renew() {
 		select {
 		case <-c.ctx.Done():
 			return
+		case <-c.begun:
+			continue
 		case <-broken:
 		case <-time.After(min(every, 10*time.Second)):
 		}
@@ -211,13 +221,13 @@ func (c *Client) do(by Caller, r request) error {
 		switch st {
 		case proto.ErrBadSession, proto.ErrDeadSession, proto.ErrSeqMisordered, proto.ErrBadSlot, proto.ErrBadHighSlot,
 			proto.ErrStaleClientid, proto.ErrSeqFalseRetry, errNoSession:
-			if err := c.recover(by, gen); err != nil {
+			if err := c.awaitRecovery(by, gen); err != nil {
 				return err
 			}
 			continue
 		case proto.ErrStaleStateid, proto.ErrBadStateid, proto.ErrExpired, proto.ErrOldStateid:
-			if !c.changed(gen) {
-				return err
+			if now, interrupted := c.generation(by); interrupted != nil || now == gen {
+				return cmp.Or(interrupted, err)
 			}
 			continue
 		case proto.ErrUncachedRep:
@@ -239,11 +249,19 @@ const (
 	errRunning                               // the server still executes the request, which arrived before on another connection
 )
 
-// changed reports whether a newer session than gen exists.
-func (c *Client) changed(gen uint64) bool {
-	c.gate.enter(Caller{})
+// generation returns the number of the session. It waits for a running recovery, or returns EINTR.
+func (c *Client) generation(by Caller) (uint64, error) {
+	if err := c.gate.enter(by); err != nil {
+		return 0, err
+	}
 	defer c.gate.leave()
-	return c.gen != gen
+	return c.gen, nil
+}
+
+// awaitRunning returns when all requests that run have their results, also those whose callers were killed.
+func (c *Client) awaitRunning() {
+	c.gate.lock()
+	c.gate.unlock()
 }
 
 func (c *Client) sleep(by Caller, d time.Duration) error {

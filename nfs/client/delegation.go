@@ -363,11 +363,10 @@ func (d *delegation) requestWhile(valid func() bool, by Caller, proc uint32, bui
 		if !valid() {
 			return nil, errObsolete
 		}
-		if err := d.c.gate.enter(by); err != nil {
+		gen, err := d.c.generation(by)
+		if err != nil {
 			return nil, err
 		}
-		gen := d.c.gen
-		d.c.gate.leave()
 		r, err := d.once(by, proc, build)
 		switch {
 		case err == proto.ErrDelay:
@@ -381,7 +380,9 @@ func (d *delegation) requestWhile(valid func() bool, by Caller, proc uint32, bui
 		if err := d.c.do(by, request{}); err != nil { // recovers the session if the server has restarted
 			return nil, err
 		}
-		if !d.c.changed(gen) {
+		if now, err := d.c.generation(by); err != nil {
+			return nil, err
+		} else if now == gen {
 			d.lose()
 		}
 		if closed(d.lost) {

@@ -30,9 +30,9 @@ type File struct {
 	committing chan struct{} // has an element during a COMMIT
 	waiters    lockWaiters
 
-	life  sync.Mutex // held during OPEN and CLOSE
-	users int        // references to the struct; guarded by Client.smu
-	refs  int        // openers; guarded by life
+	life  chan struct{} // has an element during OPEN and CLOSE
+	users int           // references to the struct; guarded by Client.smu
+	refs  int           // openers; guarded by life
 
 	mu      sync.Mutex // guards the fields below; never held during a request
 	open    *openState
@@ -78,7 +78,7 @@ func (c *Client) file(fileid uint64, fh []byte) *File {
 	f := c.files[fileid]
 	if f == nil {
 		f = &File{c: c, fileid: fileid, fh: fh, locks: map[string]*heldLocks{}, failed: map[string]bool{}, killed: map[string]chan struct{}{},
-			turns: map[string]*turn{}, committing: make(chan struct{}, 1)}
+			turns: map[string]*turn{}, committing: make(chan struct{}, 1), life: make(chan struct{}, 1)}
 		c.files[fileid] = f
 	}
 	f.users++
@@ -150,13 +150,16 @@ func (c *Client) forget(s *openState) {
 // open opens a file by handle. Every Open needs one Close.
 func (c *Client) open(by Caller, fh []byte, fileid uint64) (*File, error) {
 	f := c.file(fileid, fh)
-	f.life.Lock()
-	defer f.life.Unlock()
+	if err := c.acquire(by, f.life); err != nil {
+		c.drop(f)
+		return nil, err
+	}
+	defer func() { <-f.life }()
 	if f.refs == 0 || f.open.lost.Load() {
 		s := &openState{owner: c.newOwner(), fh: fh}
 		if err := c.openState(by, s); err != nil {
 			c.drop(f)
-			return nil, err
+			return nil, c.abandon(s, err)
 		}
 		f.setOpen(s)
 	}
@@ -219,11 +222,14 @@ func (c *Client) create(by Caller, dir []byte, name string, set proto.SetAttr, e
 		return err
 	}})
 	if err != nil {
-		return nil, proto.Attr{}, err
+		return nil, proto.Attr{}, c.abandon(s, err)
 	}
 	f := c.file(a.Fileid, a.FH)
-	f.life.Lock()
-	defer f.life.Unlock()
+	if err := c.acquire(by, f.life); err != nil {
+		c.drop(f)
+		return nil, proto.Attr{}, c.abandon(s, err)
+	}
+	defer func() { <-f.life }()
 	if f.refs == 0 || f.open.lost.Load() {
 		f.setOpen(s)
 	} else {
@@ -250,14 +256,34 @@ func (c *Client) closeState(by Caller, s *openState) error {
 		}
 		return err
 	}})
-	c.forget(s)
+	if err != syscall.EINTR {
+		c.forget(s)
+	}
+	return c.abandon(s, err)
+}
+
+// abandon returns err. If that says that the caller was killed, it closes an open that the server may have, or still
+// grant. Otherwise the file would keep its space after a removal, for as long as the volume is mounted.
+func (c *Client) abandon(s *openState, err error) error {
+	if err != syscall.EINTR {
+		return err
+	}
+	c.wg.Go(func() {
+		c.awaitRunning()
+		c.smu.Lock()
+		open := c.opens[s]
+		c.smu.Unlock()
+		if open {
+			_ = c.closeState(Caller{}, s) // fails if the server does not have it, or the client was closed
+		}
+	})
 	return err
 }
 
 // close reverts one Open or Create; the last one commits and closes.
 func (f *File) close(by Caller) error {
-	f.life.Lock()
-	defer f.life.Unlock()
+	f.life <- struct{}{}
+	defer func() { <-f.life }()
 	defer f.c.drop(f)
 	if f.refs--; f.refs > 0 {
 		return nil

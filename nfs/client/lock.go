@@ -135,8 +135,7 @@ func (f *File) releaseLater(owner string) {
 	f.killed[owner] = done
 	f.c.wg.Go(func() {
 		defer close(done)
-		f.c.gate.lock() // waits for requests whose callers were killed
-		f.c.gate.unlock()
+		f.c.awaitRunning()
 		_ = f.releaseNow(Caller{Opener: Bystander}, owner) // fails if the file or the client was closed
 		f.mu.Lock()
 		defer f.mu.Unlock()

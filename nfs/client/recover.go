@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"slices"
@@ -10,16 +11,27 @@ import (
 	"appliance/nfs/proto"
 )
 
+// awaitRecovery returns the result of recover. That goes on if the caller is killed, because all others need it, too.
+func (c *Client) awaitRecovery(by Caller, gen uint64) error {
+	if c.ctx.Err() != nil {
+		return ErrClosed
+	}
+	done := make(chan error, 1)
+	c.wg.Go(func() { done <- c.recover(gen) })
+	err, interrupted := receive(by, done, nil)
+	return cmp.Or(interrupted, err)
+}
+
 // recover creates a new session, unless there is a newer one than gen, and reclaims all state if
 // the server does not know the client any more.
-func (c *Client) recover(by Caller, gen uint64) error {
+func (c *Client) recover(gen uint64) error {
 	c.gate.lock()
 	defer c.gate.unlock()
 	if c.gen != gen {
 		return nil
 	}
 	for {
-		err := c.establish(by)
+		err := c.establish()
 		if err != nil {
 			c.session = proto.SessionID{} // no request may use it before the state is reclaimed
 		}
@@ -27,16 +39,16 @@ func (c *Client) recover(by Caller, gen uint64) error {
 		if !errors.As(err, &st) {
 			return err
 		}
-		if err := c.sleep(by, delayMin); err != nil { // the server restarted again, or is busy
+		if err := c.sleep(Caller{}, delayMin); err != nil { // the server restarted again, or is busy
 			return err
 		}
 	}
 }
 
 // sendPlain sends a request without SEQUENCE. Called with the gate held for writing.
-func (c *Client) sendPlain(by Caller, build func(*ops), parse func(*results) error) error {
+func (c *Client) sendPlain(build func(*ops), parse func(*results) error) error {
 	o := c.newOps(nil, build)
-	rep, err := c.exchange(by, o)
+	rep, err := c.exchange(Caller{}, o)
 	if err != nil {
 		return err
 	}
@@ -44,32 +56,32 @@ func (c *Client) sendPlain(by Caller, build func(*ops), parse func(*results) err
 }
 
 // sendRecovery sends a request in the new session. Called with the gate held for writing.
-func (c *Client) sendRecovery(by Caller, build func(*ops), parse func(*results) error) error {
+func (c *Client) sendRecovery(build func(*ops), parse func(*results) error) error {
 	for wait := delayMin; ; wait = min(2*wait, delayMax) {
 		s := <-c.free
 		o := c.newOps(s, build)
 		s.seq++
-		err := c.execute(Caller{}, o, parse) // a slot must not be abandoned during a request
+		err := c.execute(Caller{}, o, parse)
 		c.free <- s
 		if err != proto.ErrDelay {
 			return err
 		}
-		if err := c.sleep(by, wait); err != nil {
+		if err := c.sleep(Caller{}, wait); err != nil {
 			return err
 		}
 	}
 }
 
-func (c *Client) establish(by Caller) error {
-	id, seq, err := c.exchangeID(by)
+func (c *Client) establish() error {
+	id, seq, err := c.exchangeID()
 	if err != nil {
 		return err
 	}
 	known := c.gen > 0 && id == c.clientID
-	if err := c.createSession(by, id, seq); err != nil {
+	if err := c.createSession(id, seq); err != nil {
 		return err
 	}
-	if err := c.sendRecovery(by, func(o *ops) {
+	if err := c.sendRecovery(func(o *ops) {
 		o.putfh(nil)
 		o.getattr(proto.Bits(proto.AttrLease))
 	}, func(r *results) error {
@@ -85,20 +97,22 @@ func (c *Client) establish(by Caller) error {
 		return err
 	}
 	if !known {
-		if err := c.reclaim(by, id); err != nil {
+		if err := c.reclaim(id); err != nil {
 			return err
 		}
 	}
 	if c.gen > 0 {
 		c.cfg.Log.Info("volume session renewed", "reclaimed", !known)
+	} else {
+		signal(c.begun)
 	}
 	c.gen++
 	c.clientID = id // known only now, so that an interrupted recovery begins again
 	return nil
 }
 
-func (c *Client) exchangeID(by Caller) (id uint64, seq uint32, err error) {
-	err = c.sendPlain(by, func(o *ops) {
+func (c *Client) exchangeID() (id uint64, seq uint32, err error) {
+	err = c.sendPlain(func(o *ops) {
 		o.op(proto.OpExchangeID)
 		o.e.Fixed(c.cfg.Verifier[:])
 		o.e.String(c.cfg.Owner)
@@ -115,9 +129,9 @@ func (c *Client) exchangeID(by Caller) (id uint64, seq uint32, err error) {
 	return id, seq, err
 }
 
-func (c *Client) createSession(by Caller, id uint64, seq uint32) error {
+func (c *Client) createSession(id uint64, seq uint32) error {
 	ch := proto.Channel{MaxRequest: proto.MaxIO + 8<<10, MaxResponse: proto.MaxIO + 8<<10, MaxCached: 8 << 10, MaxOps: proto.MaxOps, MaxSlots: slots}
-	return c.sendPlain(by, func(o *ops) {
+	return c.sendPlain(func(o *ops) {
 		o.op(proto.OpCreateSession)
 		o.e.U64(id)
 		o.e.U32(seq)
@@ -150,7 +164,7 @@ func (c *Client) createSession(by Caller, id uint64, seq uint32) error {
 // reclaim reclaims the client's state, after a restart of the server or after the server has
 // expired the client. Locks that it does not get back are lost: another client may have held them
 // meanwhile.
-func (c *Client) reclaim(by Caller, id uint64) error {
+func (c *Client) reclaim(id uint64) error {
 	if d := c.own.Load(); d != nil {
 		if err := d.resume(id); err != nil {
 			return err
@@ -167,16 +181,16 @@ func (c *Client) reclaim(by Caller, id uint64) error {
 	}
 	c.smu.Unlock()
 	for _, o := range opens {
-		if err := c.reclaimOpen(by, o); err != nil {
+		if err := c.reclaimOpen(o); err != nil {
 			return err
 		}
 	}
 	for _, f := range files {
-		if err := c.reclaimFile(by, f); err != nil {
+		if err := c.reclaimFile(f); err != nil {
 			return err
 		}
 	}
-	err := c.sendRecovery(by, func(o *ops) {
+	err := c.sendRecovery(func(o *ops) {
 		o.op(proto.OpReclaimComplete)
 		o.e.Bool(false)
 	}, nil)
@@ -200,13 +214,13 @@ func serverRestarted(err error) bool {
 	return false
 }
 
-func (c *Client) reclaimOpen(by Caller, s *openState) error {
-	err := c.sendRecovery(by, func(o *ops) { s.encode(o, c.clientID, proto.ClaimPrevious) }, s.note)
+func (c *Client) reclaimOpen(s *openState) error {
+	err := c.sendRecovery(func(o *ops) { s.encode(o, c.clientID, proto.ClaimPrevious) }, s.note)
 	if err == proto.ErrNoGrace || err == proto.ErrReclaimBad {
 		for err = proto.ErrGrace; err == proto.ErrGrace; {
-			err = c.sendRecovery(by, func(o *ops) { s.encode(o, c.clientID, proto.ClaimFH) }, s.note)
+			err = c.sendRecovery(func(o *ops) { s.encode(o, c.clientID, proto.ClaimFH) }, s.note)
 			if err == proto.ErrGrace {
-				if err := c.sleep(by, delayMax); err != nil {
+				if err := c.sleep(Caller{}, delayMax); err != nil {
 					return err
 				}
 			}
@@ -223,7 +237,7 @@ func (c *Client) reclaimOpen(by Caller, s *openState) error {
 	return nil
 }
 
-func (c *Client) reclaimFile(by Caller, f *File) error {
+func (c *Client) reclaimFile(f *File) error {
 	f.mu.Lock()
 	s, pending := f.open, slices.Clone(f.pending)
 	locks := maps.Clone(f.locks)
@@ -232,13 +246,13 @@ func (c *Client) reclaimFile(by Caller, f *File) error {
 		return nil
 	}
 	for owner, l := range locks {
-		if err := c.reclaimLocks(by, f, s, owner, l); err != nil {
+		if err := c.reclaimLocks(f, s, owner, l); err != nil {
 			return err
 		}
 	}
 	if s.late && !s.lost.Load() && len(pending) > 0 { // the server has the data unless it has restarted
 		r := f.commitOf(s, pending)
-		if err := c.sendRecovery(by, r.build, r.parse); serverRestarted(err) {
+		if err := c.sendRecovery(r.build, r.parse); serverRestarted(err) {
 			return err
 		}
 	}
@@ -252,7 +266,7 @@ func (c *Client) reclaimFile(by Caller, f *File) error {
 		if !needed {
 			continue
 		}
-		err := c.sendRecovery(by, r.build, r.parse)
+		err := c.sendRecovery(r.build, r.parse)
 		if serverRestarted(err) {
 			return err
 		}
@@ -264,7 +278,7 @@ func (c *Client) reclaimFile(by Caller, f *File) error {
 	return nil
 }
 
-func (c *Client) reclaimLocks(by Caller, f *File, s *openState, owner string, l *heldLocks) error {
+func (c *Client) reclaimLocks(f *File, s *openState, owner string, l *heldLocks) error {
 	f.mu.Lock()
 	ranges, known := l.set.Ranges(), l.lost
 	f.mu.Unlock()
@@ -276,7 +290,7 @@ func (c *Client) reclaimLocks(by Caller, f *File, s *openState, owner string, l 
 		if lost {
 			break
 		}
-		err := c.sendRecovery(by, func(o *ops) { s.encodeLock(o, c.clientID, owner, r, true) }, f.noteLock(owner, r))
+		err := c.sendRecovery(func(o *ops) { s.encodeLock(o, c.clientID, owner, r, true) }, f.noteLock(owner, r))
 		if serverRestarted(err) {
 			return err
 		}
@@ -290,7 +304,7 @@ func (c *Client) reclaimLocks(by Caller, f *File, s *openState, owner string, l 
 	if !got {
 		return nil
 	}
-	err := c.sendRecovery(by, func(o *ops) { f.encodeUnlock(o, s, l, lockrange.Range{End: ^uint64(0)}) }, nil) // release the locks that were reclaimed
+	err := c.sendRecovery(func(o *ops) { f.encodeUnlock(o, s, l, lockrange.Range{End: ^uint64(0)}) }, nil) // release the locks that were reclaimed
 	if serverRestarted(err) {
 		return err
 	}
@@ -304,12 +318,11 @@ func (c *Client) destroy() {
 	if c.gen == 0 {
 		return
 	}
-	by := Caller{C: c.ctx.Done()}
-	c.sendPlain(by, func(o *ops) {
+	c.sendPlain(func(o *ops) {
 		o.op(proto.OpDestroySession)
 		o.e.Fixed(c.session[:])
 	}, nil)
-	c.sendPlain(by, func(o *ops) {
+	c.sendPlain(func(o *ops) {
 		o.op(proto.OpDestroyClientid)
 		o.e.U64(c.clientID)
 	}, nil)

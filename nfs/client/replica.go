@@ -139,8 +139,8 @@ func (d *delegation) readdir(dir []byte, cookie uint64) (out []Entry, end bool, 
 
 func (d *delegation) open(fh []byte, fileid uint64) (*File, error) {
 	f := d.c.file(fileid, fh)
-	f.life.Lock()
-	defer f.life.Unlock()
+	f.life <- struct{}{}
+	defer func() { <-f.life }()
 	if f.refs == 0 {
 		if err := d.tree.Pin(store.Ino(fileid)); err != nil {
 			d.c.drop(f)
@@ -183,8 +183,8 @@ func (d *delegation) create(by Caller, dir []byte, name string, set proto.SetAtt
 }
 
 func (d *delegation) close(f *File) error {
-	f.life.Lock()
-	defer f.life.Unlock()
+	f.life <- struct{}{}
+	defer func() { <-f.life }()
 	defer d.c.drop(f)
 	if f.refs--; f.refs > 0 {
 		return nil

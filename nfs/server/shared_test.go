@@ -274,3 +274,20 @@ func TestReplyToAKilledCaller(t *testing.T) {
 		a.mu.Unlock()
 	})
 }
+
+// Others wait until every host has reclaimed, so an idle one does that at once, however old its mount is.
+func TestIdleHostReclaimsAtOnce(t *testing.T) {
+	for _, age := range []time.Duration{0, time.Second, time.Minute} {
+		shared(t, func(r *rig, _ *host, _ *nfsclient.File) {
+			b := r.host("b")
+			synctest.Wait() // its background work begins before its session
+			r.file(b.Client, "f")
+			time.Sleep(age)
+			r.restart()
+			time.Sleep(time.Second)
+			if st, err := r.server().Stats("v"); err != nil || st.Grace {
+				t.Errorf("mounted %v before the restart: grace period %v: %v", age, st.Grace, err)
+			}
+		})
+	}
+}
