@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
@@ -123,4 +124,40 @@ func withoutServer(t *testing.T, what string, do func() error) {
 	case <-time.After(10 * rootTimeout):
 		t.Fatalf("%s waits for the server", what)
 	}
+}
+
+// A program that a signal ends closes its files. SIGKILL has no effect any more while it does that.
+func TestSignalsEndAWriterWhileServerAway(t *testing.T) { // not parallel, since it starts processes: see volume.later
+	for _, sig := range []unix.Signal{unix.SIGTERM, unix.SIGINT, unix.SIGKILL} {
+		t.Run(unix.SignalName(sig), func(t *testing.T) {
+			v := newVolume(t)
+			dir := v.mount(1)
+			v.alone(1)
+			w := exec.CommandContext(t.Context(), "env", "--default-signal", "sh", "-c", `exec >"$1"; while read -r line; do echo $line; done`, "sh", dir+"/f")
+			in, err := w.StdinPipe()
+			must(t, err)
+			must(t, w.Start())
+			write := func(line string, size int64) {
+				fmt.Fprintln(in, line)
+				withoutServer(t, "a write", func() error { return awaitSize(t.Context(), dir+"/f", size) })
+			}
+			write("a", 2)
+			v.kill()
+			start := sync.OnceFunc(v.start)
+			defer start()
+			write("b", 4)
+			withoutServer(t, "a writer that was ended", func() error { defer w.Wait(); return w.Process.Signal(sig) })
+			start()
+			wantContent(t, v.mount(2)+"/f", "a\nb\n")
+		})
+	}
+}
+
+func awaitSize(ctx context.Context, path string, size int64) error {
+	for ; ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
+		if st, err := os.Stat(path); err == nil && st.Size() == size {
+			break
+		}
+	}
+	return ctx.Err()
 }

@@ -4,9 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
-	"os"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -95,37 +92,6 @@ func statusIn(dir uint64, err error) fuse.Status {
 		return fuse.ENOENT
 	}
 	return st
-}
-
-// wait returns the Caller of a request. As with a hard mount, the request ends only if its caller
-// is being killed; other signals do not make I/O fail.
-func wait(cancel <-chan struct{}, h *fuse.InHeader) client.Caller {
-	pid := h.Pid
-	return client.Caller{C: cancel, Fatal: func() bool { return beingKilled(pid) }}
-}
-
-// beingKilled reports whether SIGKILL is pending for a thread; the kernel sets it for every thread
-// of a process that a fatal signal ends.
-func beingKilled(pid uint32) bool {
-	if pid == 0 {
-		return false // outside this PID namespace: unknown, and waiting is better than an error
-	}
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	if err != nil {
-		return os.IsNotExist(err)
-	}
-	const sigkill = 1 << (9 - 1)
-	for _, line := range strings.Split(string(b), "\n") {
-		rest, ok := strings.CutPrefix(line, "SigPnd:")
-		if !ok {
-			rest, ok = strings.CutPrefix(line, "ShdPnd:")
-		}
-		var mask uint64
-		if _, err := fmt.Sscanf(strings.TrimSpace(rest), "%x", &mask); ok && err == nil && mask&sigkill != 0 {
-			return true
-		}
-	}
-	return false
 }
 
 func (fs *fileSystem) fh(ino uint64) ([]byte, bool) {

@@ -209,7 +209,7 @@ func (fs *fileSystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Statu
 		return fuse.OK
 	}
 	fs.noteLock(h, recordOwner(in.LockOwner), nil)
-	by := h.as(wait(cancel, &in.InHeader), in.LockOwner)
+	by := h.as(waitInClose(cancel, &in.InHeader), in.LockOwner)
 	if h.reads {
 		by.Opener = client.Bystander
 	}

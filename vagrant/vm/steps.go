@@ -30,7 +30,7 @@ func (t *test) kernelClient(ctx context.Context, g *guest) error {
 
 // fuseClient runs some of them with FUSE, whose features and messages depend on the kernel's version.
 func (t *test) fuseClient(ctx context.Context, g *guest) error {
-	const some = "TestPOSIX|TestAnyNameIsUsable|TestCallsWithoutARequestOfTheirOwn|TestKillWhileServerAway"
+	const some = "TestPOSIX|TestAnyNameIsUsable|TestCallsWithoutARequestOfTheirOwn|TestKillWhileServerAway|TestSignalsEndAWriterWhileServerAway"
 	out, err := g.run(ctx, "cd /tmp && CI=true /vagrant/bin/mount.test -test.v -test.timeout 10m -test.parallel 1 -test.run '^("+some+")$'")
 	if err != nil {
 		return fmt.Errorf("tests of FUSE: %w", err)
