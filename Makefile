@@ -10,6 +10,8 @@ SEEDS    ?= 50
 SEED     ?= 1
 LONG     ?= 1h
 ROOT     := $(if $(filter-out 0,$(shell id -u)),sudo)
+# The arithmetic of scrypt shares no memory, and with the race detector takes most of the time of the tests of backups.
+RACE     := -race -gcflags=golang.org/x/crypto/scrypt=-race=false
 
 BUILD_DEPS := gcc libc6-dev libseccomp-dev pkg-config
 TEST_DEPS  := git curl docker.io ruby nftables iproute2 keepalived nginx haproxy postgresql redis-server nodejs python3 restic e2fsprogs systemd openssh-client openssh-server
@@ -61,19 +63,19 @@ LABS := TestCareOfVolumes|TestCertificates|TestComposeOnOneServer|TestMastersAwa
 SIMULATED := TestDeathIsKnownInTwoSeconds|TestMastersThatRunLateKeepTheirLeader|TestSilentLeaderIsReplacedInTurn
 
 test: test-deps build ## run all tests with the race detector; root runs the lab and the runtimes, too
-	PATH=$(TOOLS):$$PATH $(BINARIES) go test -race -timeout 15m -skip '^(TestEndToEnd|TestReadme|$(LABS)|$(SIMULATED))$$' $(PACKAGES)
+	PATH=$(TOOLS):$$PATH $(BINARIES) go test $(RACE) -timeout 15m -skip '^(TestEndToEnd|TestReadme|$(LABS)|$(SIMULATED))$$' $(PACKAGES)
 	$(if $(filter ./...,$(PACKAGES)),$(MAKE) --no-print-directory simulated e2e labs)
 
 e2e: ## the README's commands, and the demo's steps with bad input and more faults; runs alone, because it measures (root; make build first)
-	$(BINARIES) go test -race -timeout 15m -count=1 -run '^(TestEndToEnd|TestReadme)$$' ./vagrant/demo
+	$(BINARIES) go test $(RACE) -timeout 15m -count=1 -run '^(TestEndToEnd|TestReadme)$$' ./vagrant/demo
 
 labs: ## Compose, PostgreSQL, certificates, releases, upgrades and losses in labs (root; make build first; LABS=TestNames runs one)
 	$(SKEWED)
 	$(STATIC) -tags nextlevel -o bin/appliance-next ./cmd/appliance
-	$(BINARIES) SKEWED_BINARY=$(CURDIR)/bin/appliance-skewed NEXT_BINARY=$(CURDIR)/bin/appliance-next go test -race -timeout 30m -count=1 -run '^($(LABS))$$' ./vagrant/demo
+	$(BINARIES) SKEWED_BINARY=$(CURDIR)/bin/appliance-skewed NEXT_BINARY=$(CURDIR)/bin/appliance-next go test $(RACE) -timeout 30m -count=1 -run '^($(LABS))$$' ./vagrant/demo
 
 vet: ## go vet (with -race, so that the tests find its dependencies built)
-	go vet -race $(PACKAGES)
+	go vet $(RACE) $(PACKAGES)
 
 fmt: ## format all Go files
 	gofmt -w $$(git ls-files '*.go')
@@ -88,7 +90,7 @@ lint: ## house rules: format, vet, staticcheck, no dead code, shell and Ruby syn
 	! command -v ruby >/dev/null || ruby -c vagrant/Vagrantfile
 	@$(MAKE) --no-print-directory vet
 	go build -o bin/staticcheck honnef.co/go/tools/cmd/staticcheck
-	GOFLAGS="$$(go env GOFLAGS) -race" bin/staticcheck ./...
+	GOFLAGS="$$(go env GOFLAGS) $(RACE)" bin/staticcheck ./...
 	@dead=$$(go tool deadcode -test ./...) && [ -z "$$dead" ] || { echo "$$dead" >&2; exit 1; }
 
 fuzz: ## fuzz every parser for a short while (FUZZTIME=5s each)
