@@ -57,6 +57,9 @@ func (r *Repository) flush(ctx context.Context, k kind) error {
 	if len(p.pieces) == 0 {
 		return nil
 	}
+	if err := r.present(ctx); err != nil {
+		return err
+	}
 	r.filling[k] = pack{}
 	head := r.key.seal(header(p.pieces))
 	file := binary.LittleEndian.AppendUint32(append(p.data, head...), uint32(len(head)))

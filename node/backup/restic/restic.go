@@ -180,6 +180,16 @@ func open(s Storage, k *key, c config) (r *Repository, err error) {
 // Close ends the connections of its Storage.
 func (r *Repository) Close() error { return r.storage.Close() }
 
+// present returns an error if the repository is not there any more. A disk that is unmounted leaves a directory in which
+// everything can be stored and read again.
+func (r *Repository) present(ctx context.Context) error {
+	_, err := r.storage.Load(ctx, configFile, 0, 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("the repository has vanished while it was in use: %w", err)
+	}
+	return err
+}
+
 // damaged says which file is damaged.
 func damaged(name string, why error) error { return fmt.Errorf("%w: %s: %w", ErrDamaged, name, why) }
 

@@ -498,3 +498,28 @@ func testOriginalProgram(t *testing.T, program string, d Storage, address string
 		t.Errorf("%d bytes, %v", len(text), err)
 	}
 }
+
+// unmounting is a Storage that becomes another one after some files.
+type unmounting struct {
+	Storage
+	below Dir
+	left  int
+}
+
+func (u *unmounting) Save(ctx context.Context, name string, data []byte) error {
+	err := u.Storage.Save(ctx, name, data)
+	if u.left--; u.left == 0 {
+		u.Storage = u.below
+	}
+	return err
+}
+
+func TestDiskThatIsUnmountedMeanwhile(t *testing.T) {
+	for left := 2; left <= 5; left++ { // key and config, two packs, the index
+		u := &unmounting{Dir(t.TempDir()), Dir(t.TempDir()), left}
+		_, err := backup(create(t, u), map[string][]byte{"a": []byte("text")})
+		if !errors.Is(err, os.ErrNotExist) || size(t, u.below) > 0 {
+			t.Errorf("after %d files: %v; below the mount are %v", left, err, files(t, u.below))
+		}
+	}
+}

@@ -68,8 +68,10 @@ func (r *Repository) Prepare(ctx context.Context, s Snapshot, files map[string]F
 
 // Commit adds a snapshot of Prepare to the repository, and returns it with its ID.
 func (r *Repository) Commit(ctx context.Context, s Snapshot) (_ Snapshot, err error) {
-	s.ID, err = r.saveDocument(ctx, snapshotDir, s)
-	return s, err
+	if s.ID, err = r.saveDocument(ctx, snapshotDir, s); err != nil {
+		return s, err
+	}
+	return s, r.present(ctx)
 }
 
 // saveTree stores a directory and those below.
