@@ -852,3 +852,26 @@ func TestRestoreThatIsRefusedAtItsEndLeavesNoVolume(t *testing.T) {
 		t.Errorf("%v, with the volume %+v", err, v)
 	}
 }
+
+func TestDirectoryThatHangsCanBeInterrupted(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	config := filepath.Join(at.Repository, "config")
+	if err := syscall.Mkfifo(config, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	ended := make(chan error, 1)
+	go func() { _, err := at.open(ctx); ended <- err }()
+	silent, err := os.OpenFile(config, os.O_WRONLY, 0) // waits for the reader
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	cancel()
+	select {
+	case <-ended:
+	case <-time.After(10 * time.Second):
+		t.Error("it still waits")
+	}
+}

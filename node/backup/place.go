@@ -40,7 +40,7 @@ func (p Place) storage() (restic.Storage, error) {
 	case strings.HasPrefix(p.Repository, sftp):
 		storage, err = restic.SFTP(p.Repository)
 	case filepath.IsAbs(p.Repository):
-		storage = restic.Dir(p.Repository)
+		storage = restic.Mounted(restic.Dir(p.Repository))
 	default:
 		err = errors.New("it is neither an address nor the whole path of a directory")
 	}

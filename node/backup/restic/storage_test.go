@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/node/backup/restic/restictest"
@@ -270,4 +271,27 @@ func TestRetries(t *testing.T) {
 	if err := next.Save(t.Context(), "x", nil); err == nil {
 		t.Error("nobody listens there")
 	}
+}
+
+func TestMountThatHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hang := func() error { <-t.Context().Done(); return nil }
+		s := Mounted(&calls{
+			save:   func(context.Context, string, []byte) error { return hang() },
+			load:   func(context.Context, string, int64, int64) ([]byte, error) { return nil, hang() },
+			list:   func(context.Context, string) ([]Entry, error) { return nil, hang() },
+			remove: func(context.Context, string) error { return hang() },
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		_, err := s.Load(ctx, "x", 0, 0)
+		for i, err := range []error{err, s.Save(ctx, "x", nil), s.Remove(ctx, "x")} {
+			if !errors.Is(err, errSilent) {
+				t.Errorf("call %d: %v", i, err)
+			}
+		}
+		if _, err := s.List(ctx, "."); !errors.Is(err, context.DeadlineExceeded) {
+			t.Error(err)
+		}
+	})
 }
