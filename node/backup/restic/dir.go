@@ -58,6 +58,9 @@ func (d Dir) List(_ context.Context, dir string) (out []Entry, err error) {
 			return err
 		}
 		info, err := e.Info()
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil // renamed or removed meanwhile
+		}
 		if err != nil {
 			return err
 		}

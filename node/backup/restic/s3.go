@@ -164,7 +164,7 @@ func (b *bucket) list(ctx context.Context, dir string) (out []Entry, err error) 
 			out = append(out, Entry{Name: strings.TrimPrefix(f.Key, b.prefix), Size: f.Size})
 		}
 	}
-	return out, nil
+	return out, s3Error(ctx.Err()) // with that the iterator ends as if there were no more
 }
 
 func (b *bucket) remove(ctx context.Context, name string) error {

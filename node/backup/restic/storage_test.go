@@ -295,3 +295,33 @@ func TestMountThatHangs(t *testing.T) {
 		}
 	})
 }
+
+// Check takes a pack that is not listed for damaged, and Prune a lock or a snapshot for gone.
+func TestListIsWholeOrFails(t *testing.T) {
+	inEach(t, func(t *testing.T, s Storage, _ string) {
+		if err := s.Save(t.Context(), "locks/z", nil); err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		whole := func(ctx context.Context) bool {
+			list, err := s.List(ctx, lockDir)
+			return err != nil || slices.Contains(list, Entry{Name: "locks/z"})
+		}
+		var other errgroup.Group
+		other.Go(func() (err error) {
+			defer cancel()
+			for range 100 {
+				err = errors.Join(err, s.Save(ctx, "locks/a", nil), s.Remove(ctx, "locks/a"))
+			}
+			return err
+		})
+		for ctx.Err() == nil && !t.Failed() {
+			if !whole(t.Context()) {
+				t.Error("a file is left out while another one comes and goes")
+			}
+		}
+		if err := other.Wait(); err != nil || !whole(ctx) {
+			t.Error("a file is left out when the time is over:", err)
+		}
+	})
+}
