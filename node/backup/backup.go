@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
 	"regexp"
 	"slices"
@@ -369,7 +368,7 @@ func (s *Service) newest(ctx context.Context, repo *restic.Repository) (map[stri
 		return nil, err
 	}
 	files, err := repo.Files(ctx, all[len(all)-1])
-	if slices.ContainsFunc([]error{restic.ErrDamaged, fs.ErrNotExist, io.EOF, io.ErrUnexpectedEOF}, func(e error) bool { return errors.Is(err, e) }) {
+	if errors.Is(err, restic.ErrDamaged) {
 		s.Log.Warn("the last backup is damaged", "err", err)
 		return nil, nil
 	}

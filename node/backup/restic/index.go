@@ -1,9 +1,12 @@
 package restic
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
 )
 
 // kind is what a piece contains.
@@ -190,7 +193,12 @@ func (r *Repository) load(ctx context.Context, id ID) ([]byte, error) {
 	}
 	name := packName(r.index.packs[at.pack])
 	sealed, err := r.storage.Load(ctx, name, int64(at.offset), int64(at.length))
-	if err != nil {
+	switch answered := !errors.As(err, new(temporary)); {
+	case answered && errors.Is(err, fs.ErrNotExist):
+		return nil, cmp.Or(r.present(ctx), damaged(name, errors.New("it is missing")))
+	case answered && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)):
+		return nil, damaged(name, errors.New("it is truncated"))
+	case err != nil:
 		return nil, fmt.Errorf("read %s: %w", name, err)
 	}
 	plain, err := r.key.open(sealed)

@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"slices"
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/restic/chunker"
@@ -144,6 +145,10 @@ func Create(ctx context.Context, s Storage, password string) (*Repository, error
 func Open(ctx context.Context, s Storage, password string) (*Repository, error) {
 	sealed, err := s.Load(ctx, configFile, 0, 0)
 	if errors.Is(err, fs.ErrNotExist) {
+		left, _ := s.List(ctx, snapshotDir) // the directory may be missing, too
+		if slices.ContainsFunc(left, func(f Entry) bool { _, ok := f.id(); return ok }) {
+			return nil, damaged(configFile, errors.New("it is missing"))
+		}
 		return nil, ErrMissing
 	}
 	if err != nil {

@@ -523,3 +523,30 @@ func TestDiskThatIsUnmountedMeanwhile(t *testing.T) {
 		}
 	}
 }
+
+// The user must not hear that there are no backups, and a reader not that its file has ended.
+func TestLostFilesAreDamage(t *testing.T) {
+	inEach(t, func(t *testing.T, d Storage, _ string) {
+		ctx, r := t.Context(), create(t, d)
+		s := mustBackup(t, r, map[string][]byte{"a": []byte("one"), "b/c": []byte("two")})
+		for _, pack := range r.index.packs { // of files, then of directories
+			for _, lose := range []func() error{
+				func() error { return d.Save(ctx, packName(pack), []byte("x")) },
+				func() error { return d.Remove(ctx, packName(pack)) },
+			} {
+				if err := lose(); err != nil {
+					t.Fatal(err)
+				}
+				if _, err := restore(r, s); !errors.Is(err, ErrDamaged) || errors.Is(err, io.EOF) {
+					t.Error(err)
+				}
+			}
+		}
+		if err := d.Remove(ctx, configFile); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := Open(ctx, d, password); !errors.Is(err, ErrDamaged) {
+			t.Error("without config:", err)
+		}
+	})
+}

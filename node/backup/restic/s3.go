@@ -117,6 +117,8 @@ func s3Error(err error) error {
 		return temporary{err}
 	case refused.StatusCode == http.StatusNotFound && refused.Code != minio.NoSuchBucket:
 		return fmt.Errorf("%w: %w", fs.ErrNotExist, err)
+	case refused.StatusCode == http.StatusRequestedRangeNotSatisfiable:
+		return fmt.Errorf("%w: %w", io.ErrUnexpectedEOF, err)
 	}
 	return err
 }
