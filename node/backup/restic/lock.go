@@ -3,6 +3,7 @@ package restic
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"time"
@@ -100,12 +101,14 @@ func (r *Repository) free(ctx context.Context, exclusive bool, own ID) error {
 	}
 	for _, f := range files {
 		id, ok := f.id()
-		if !ok || id == own {
+		if !ok || id == own || f.Size == 0 { // a crash of the storage can leave an empty one; restic ignores that, too
 			continue
 		}
 		var l lock
 		if err := r.loadDocument(ctx, f.Name, &l); errors.Is(err, fs.ErrNotExist) {
 			continue
+		} else if errors.Is(err, ErrDamaged) {
+			return fmt.Errorf("%w (delete that file if no program uses the repository)", err)
 		} else if err != nil {
 			return err
 		}

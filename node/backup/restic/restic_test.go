@@ -550,3 +550,19 @@ func TestLostFilesAreDamage(t *testing.T) {
 		}
 	})
 }
+
+// A lock that cannot be read never becomes stale.
+func TestDamagedLocks(t *testing.T) {
+	d := Dir(t.TempDir())
+	r := create(t, d)
+	beside := func(content string) error {
+		return errors.Join(d.Save(t.Context(), lockDir+"/"+ID{1}.String(), []byte(content)),
+			r.Locked(t.Context(), true, func(context.Context) error { return nil }))
+	}
+	if err := beside(""); err != nil {
+		t.Error("an empty one:", err)
+	}
+	if err := beside("noise"); err == nil || !strings.Contains(err.Error(), "delete that file") {
+		t.Error("a changed one:", err)
+	}
+}
