@@ -54,6 +54,9 @@ func (d Dir) Load(_ context.Context, name string, offset, length int64) ([]byte,
 func (d Dir) List(_ context.Context, dir string) (out []Entry, err error) {
 	// With the slash it may be a link.
 	err = filepath.WalkDir(d.path(dir)+"/", func(path string, e fs.DirEntry, err error) error {
+		if path == d.path(lostDir) && e.IsDir() {
+			return fs.SkipDir
+		}
 		if err != nil || e.IsDir() {
 			return err
 		}

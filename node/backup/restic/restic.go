@@ -86,6 +86,8 @@ const (
 	lockDir     = "locks"
 	// damagedDir has a file with the name of each pack that is known to be damaged. restic does not look there.
 	damagedDir = "damaged"
+	// lostDir belongs to the file system if the repository is a whole disk. Only root of that machine can read it.
+	lostDir = "lost+found"
 )
 
 // config is the content of the file config.

@@ -206,7 +206,11 @@ func (s *sshDir) List(ctx context.Context, dir string) (out []Entry, err error) 
 			return err
 		}
 		out = nil
-		for walk := c.Walk(s.path(dir)); walk.Step(); {
+		for walk := c.Walk(s.path(dir) + "/"); walk.Step(); { // with the slash it may be a link
+			if walk.Path() == s.path(lostDir) {
+				walk.SkipDir()
+				continue
+			}
 			if err := walk.Err(); errors.Is(err, fs.ErrNotExist) {
 				continue
 			} else if err != nil {

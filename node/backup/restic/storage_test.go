@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -324,4 +325,19 @@ func TestListIsWholeOrFails(t *testing.T) {
 			t.Error("a file is left out when the time is over:", err)
 		}
 	})
+}
+
+func TestNewDiskBehindALinkIsEmpty(t *testing.T) {
+	address := restictest.SSH(t) + "/link"
+	link, disk := address[strings.Index(address, "/"):], t.TempDir()
+	far, err := SFTP(address)
+	if err := errors.Join(err, os.Symlink(disk, link), Dir(disk).Save(t.Context(), "lost+found/#12", nil)); err != nil {
+		t.Fatal(err)
+	}
+	defer far.Close()
+	for _, s := range []Storage{Dir(link), far} {
+		if list, err := s.List(t.Context(), "."); err != nil || len(list) > 0 {
+			t.Errorf("%T: %v, %v", s, list, err)
+		}
+	}
 }
