@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"path"
 	"strings"
+	"syscall"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
@@ -113,6 +114,8 @@ func s3Error(err error) error {
 	switch {
 	case err == nil:
 		return nil
+	case errors.As(err, &refused) && meansFull(refused):
+		return fmt.Errorf("%w: %w", syscall.ENOSPC, err)
 	case !errors.As(err, &refused), refused.StatusCode >= 500, refused.StatusCode == http.StatusTooManyRequests, refused.StatusCode == http.StatusRequestTimeout:
 		return temporary{err}
 	case refused.StatusCode == http.StatusNotFound && refused.Code != minio.NoSuchBucket:
@@ -121,6 +124,11 @@ func s3Error(err error) error {
 		return fmt.Errorf("%w: %w", io.ErrUnexpectedEOF, err)
 	}
 	return err
+}
+
+// meansFull reports whether a disk or a quota is used up. Amazon has no such error, so each server has its own.
+func meansFull(e minio.ErrorResponse) bool {
+	return e.StatusCode == http.StatusInsufficientStorage || strings.HasSuffix(e.Code, "QuotaExceeded") || strings.Contains(e.Message, syscall.ENOSPC.Error())
 }
 
 func (b *bucket) save(ctx context.Context, name string, data []byte) error {

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -338,6 +339,20 @@ func TestNewDiskBehindALinkIsEmpty(t *testing.T) {
 	for _, s := range []Storage{Dir(link), far} {
 		if list, err := s.List(t.Context(), "."); err != nil || len(list) > 0 {
 			t.Errorf("%T: %v, %v", s, list, err)
+		}
+	}
+}
+
+// Old backups are deleted for a new one only if the error says so.
+func TestFullBucket(t *testing.T) {
+	for _, e := range []minio.ErrorResponse{
+		{StatusCode: 507, Code: "XMinioStorageFull"},
+		{StatusCode: 500, Code: "InternalError", Message: "We encountered an internal error, please try again.: cause(no space left on device)"},
+		{StatusCode: 400, Code: "XMinioAdminBucketQuotaExceeded"},
+		{StatusCode: 403, Code: "QuotaExceeded"},
+	} {
+		if err := s3Error(e); !errors.Is(err, syscall.ENOSPC) || errors.As(err, new(temporary)) {
+			t.Errorf("%s: %v", e.Code, err)
 		}
 	}
 }
