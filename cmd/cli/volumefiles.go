@@ -24,7 +24,8 @@ func (a *app) volumesListCmd() *cobra.Command {
 		Use: "ls [NAME [PATH]]", Aliases: []string{"list"}, Short: "List the files of a volume", Args: cobra.MaximumNArgs(2),
 		Long: `List the files in a directory of a volume, also if no app uses the volume. PATH begins
 at the volume's own directory, whatever it is called in containers. Without NAME, list
-the volumes, as "appliance volumes" does.`,
+the volumes, as "appliance volumes" does. A symbolic link before a slash is followed if
+it is relative and stays in the volume.`,
 		Example: "  appliance volumes ls notejam-test\n  appliance volumes ls uploads 2026/12",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {

@@ -90,14 +90,15 @@ func (v *Service) act(ctx context.Context, vol *model.Volume, do shell.Action, a
 		return err
 	}
 	defer end()
-	name := path.Clean(strings.TrimPrefix(path.Clean("/"+at), "/"))
-	switch do {
-	case shell.ActionList:
+	name, err := resolve(tree, at)
+	switch {
+	case err != nil:
+	case do == shell.ActionList:
 		err = shell.ListTree(e.Stdout, tree, name)
-	case shell.ActionPack:
+	case do == shell.ActionPack:
 		err = shell.PackTree(e.Stdout, tree, name, shell.Top(at))
-	case shell.ActionUnpack:
-		err = shell.UnpackTree(e.Stdin, tree, at, shell.Kept)
+	case do == shell.ActionUnpack:
+		err = shell.UnpackTree(e.Stdin, tree, destination(tree, name, at), shell.Kept)
 	default:
 		err = model.Errorf(model.CodeInvalid, "this node cannot %s", do)
 	}
@@ -105,6 +106,50 @@ func (v *Service) act(ctx context.Context, vol *model.Volume, do shell.Action, a
 		return nil
 	}
 	return cmp.Or(v.departed(ctx, vol), fileError(err, vol.Name))
+}
+
+// maxLinks limits the symbolic links in a path, as Linux does.
+const maxLinks = 40
+
+// resolve returns the name that a path has in a tree, after following each symbolic link before a slash.
+func resolve(tree shell.Tree, at string) (string, error) {
+	name, rest := ".", path.Clean("/" + at)[1:]
+	if shell.MeansDirectory(at) {
+		rest += "/"
+	}
+	for links := 0; rest != ""; {
+		part, after, slash := strings.Cut(rest, "/")
+		if name, rest = path.Join(name, part), after; name == ".." || links > maxLinks {
+			return "", &fs.PathError{Op: "open", Path: at, Err: syscall.ELOOP}
+		}
+		if !slash {
+			break
+		}
+		if info, err := tree.Lstat(name); err != nil {
+			return "", err
+		} else if info.Mode()&fs.ModeSymlink == 0 {
+			continue
+		}
+		target, err := tree.ReadLink(name)
+		if err != nil || path.IsAbs(target) { // only a container knows where that is
+			return "", cmp.Or[error](err, &fs.PathError{Op: "open", Path: at, Err: syscall.ELOOP})
+		}
+		name, rest, links = path.Dir(name), target+"/"+rest, links+1
+	}
+	return name, nil
+}
+
+// destination returns where a copy to the path at goes, which resolves to name. It does not replace a link to a directory.
+func destination(tree shell.Tree, name, at string) string {
+	if shell.MeansDirectory(at) {
+		return name + "/"
+	}
+	if dir, err := resolve(tree, name+"/"); err == nil {
+		if info, err := tree.Lstat(dir); err == nil && info.IsDir() {
+			return dir
+		}
+	}
+	return name
 }
 
 // departed returns an error if a volume is not on this node any more. A master stops serving one before the state names
@@ -135,7 +180,8 @@ func fileError(err error, volume string) error {
 	case errors.Is(err, fs.ErrNotExist):
 		return model.Errorf(model.CodeNotFound, "there is no %s in volume %s", at.Path, volume).Try("see what is there: appliance volumes ls %s", volume)
 	case errors.Is(err, syscall.ELOOP):
-		return model.Errorf(model.CodeInvalid, "%s in volume %s is behind a symbolic link", at.Path, volume).Because("links are not followed there").Try("name the directory that the link leads to")
+		return model.Errorf(model.CodeInvalid, "%s in volume %s is behind a symbolic link", at.Path, volume).Because("it begins with a slash, leads out of the volume, or in a circle").
+			Try("name the directory that the link leads to")
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return full
 	case errors.Is(err, client.ErrClosed), errors.Is(err, rpc.ErrFenced), errors.Is(err, syscall.EINTR):

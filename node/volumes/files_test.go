@@ -382,3 +382,39 @@ func TestCopyKeepsHoles(t *testing.T) {
 		}
 	}
 }
+
+func TestLinksInPaths(t *testing.T) {
+	v := volumesForFiles(t)
+	link := func(name, to string) *tar.Header {
+		return &tar.Header{Name: name, Typeflag: tar.TypeSymlink, Linkname: to}
+	}
+	for _, name := range []string{"shared", "local"} {
+		files := filesOf(t, v, name)
+		if _, err := files(shell.ActionUnpack, "/", archiveOf(t, &tar.Header{Name: "d/sub/first"}, link("now", "d/sub"), link("d/back", "../now/.."),
+			link("loop", "loop"), link("up", "d/../.."), link("absolute", "/d"))); err != nil {
+			t.Fatal(err)
+		}
+		for i, at := range []string{"now/", "/now/.", "d/back/sub", "now"} {
+			file := fmt.Sprint("copy", i)
+			_, err := files(shell.ActionUnpack, at, archiveOf(t, &tar.Header{Name: file}))
+			if _, missing := files(shell.ActionList, "d/sub/"+file, nil); err != nil || missing != nil {
+				t.Errorf("%s: a copy to %s: %v, %v", name, at, err, missing)
+			}
+		}
+		if got, err := files(shell.ActionList, "now", nil); !strings.Contains(got, `"link":"d/sub"`) {
+			t.Errorf("%s: the link itself: %s, %v", name, got, err)
+		}
+		for _, do := range []shell.Action{shell.ActionList, shell.ActionPack} {
+			for _, at := range []string{"now/", "/now/.", "d/back/sub", "now/first"} {
+				if got, err := files(do, at, nil); err != nil || !strings.Contains(got, "first") {
+					t.Errorf("%s: %s %s: %v", name, do, at, err)
+				}
+			}
+			for _, at := range []string{"loop/", "up/", "up/d", "absolute/", "absolute/sub"} {
+				if _, err := files(do, at, nil); !strings.Contains(fmt.Sprint(err), "behind a symbolic link") {
+					t.Errorf("%s: %s %s: %v", name, do, at, err)
+				}
+			}
+		}
+	}
+}
