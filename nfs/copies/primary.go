@@ -190,10 +190,33 @@ func (p *Primary) Ship(b store.Batch) (wait func() error) {
 		p.collect(direct)
 		p.mu.Lock()
 		defer p.mu.Unlock()
+		p.letCatchUp(began, b.Last)
 		return p.await(began, func(node string) bool {
 			l := p.links[node]
 			return l != nil && !l.gone && (l.acked >= b.Last || !b.Sync && l.queued < maxQueued)
 		})
+	}
+}
+
+// letCatchUp waits a short time for copies that do not count yet, but answer quickly, until they have a record that was sent
+// at a time. Otherwise one that is slower than the primary would never count while apps write. Called with mu held.
+func (p *Primary) letCatchUp(sent time.Time, lsn uint64) {
+	patience := p.Late / 2
+	behind := func() bool {
+		for node, l := range p.links {
+			if !p.counted[node] && !l.gone && l.acked < lsn && sent.Sub(p.heard[node]) < patience {
+				return true
+			}
+		}
+		return false
+	}
+	if !behind() {
+		return
+	}
+	end := time.AfterFunc(patience-time.Since(sent), p.wake)
+	defer end.Stop()
+	for behind() && time.Since(sent) < patience {
+		p.change.Wait()
 	}
 }
 
@@ -491,11 +514,11 @@ func (p *Primary) leave(l *link) {
 	p.changed()
 }
 
-// sendNew sends the queue of a link.
+// sendNew sends the queue of a link. For a copy that does not count, it grows until all before is answered.
 func (p *Primary) sendNew(l *link) error {
 	for {
 		p.mu.Lock()
-		for len(l.queue) == 0 && !l.gone && !l.ask {
+		for (len(l.queue) == 0 || len(l.sent) > 0 && !p.counted[l.node]) && !l.gone && !l.ask {
 			l.idle = true
 			p.work.Wait()
 			l.idle = false
@@ -512,17 +535,38 @@ func (p *Primary) sendNew(l *link) error {
 				return err
 			}
 		}
-		for _, b := range queue {
-			if err := p.send(l, b.messages...); err != nil {
+		for len(queue) > 0 {
+			n, err := p.sendFirst(l, queue)
+			if err != nil {
 				return err
 			}
 			p.mu.Lock()
-			l.queued -= b.bytes
-			b.release()
+			for _, b := range queue[:n] {
+				l.queued -= b.bytes
+				b.release()
+			}
 			p.changed()
 			p.mu.Unlock()
+			queue = queue[n:]
 		}
 	}
+}
+
+// sendFirst sends the first n batches of a queue: one, or several small ones in one message, which costs the copy one sync.
+func (p *Primary) sendFirst(l *link, queue []*batch) (n int, err error) {
+	var frames [][]byte
+	for size := 0; n < len(queue) && max(size, queue[n].bytes) < besideSize; n++ {
+		size += queue[n].bytes
+		for _, message := range queue[n].messages {
+			frames = append(frames, message[1+numberSize:])
+		}
+	}
+	if n < 2 {
+		return 1, p.send(l, queue[0].messages...)
+	}
+	message := encodeRecords(frames...)
+	defer buffer.Free(message)
+	return n, p.send(l, message)
 }
 
 // keepCounted has a copy count whenever it has caught up, until its link ends. sendNew goes on meanwhile: writes wait for

@@ -3,6 +3,8 @@ package copies
 import (
 	"context"
 	"errors"
+	"net"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -90,4 +92,55 @@ func TestReplyFollowsTheConnectionOfACopy(t *testing.T) {
 	if err := p.Confirm(ctx); err != nil {
 		t.Error(err)
 	}
+}
+
+// slowly is a connection to a copy that needs 20 ms for each message, one after the other, as for a sync.
+type slowly struct {
+	net.Conn
+	hung *sync.Mutex // while it is held, no answer comes
+}
+
+func (s slowly) Read(p []byte) (int, error) {
+	n, err := s.Conn.Read(p[:min(len(p), numberSize)])
+	s.hung.Lock()
+	defer s.hung.Unlock()
+	time.Sleep(20 * time.Millisecond)
+	return n, err
+}
+
+// A copy with a slower disk than the primary's never has the newest record while apps write without a pause.
+func TestSlowerCopyCatchesUpWithBusyWriters(t *testing.T) {
+	c := newCluster(t)
+	p, write := c.writer(Config{Record: c.record("a")})
+	var hung sync.Mutex
+	p.Dial = func(ctx context.Context, node string) (net.Conn, error) {
+		conn, err := c.dial("a")(ctx, node)
+		return slowly{conn, &hung}, err
+	}
+	p.Want([]string{"b"})
+	c.complete(1)
+	hung.Lock()
+	write(besideSize)
+	for n, began := 0, time.Now(); n < 1000; n++ {
+		if write(n + 1); time.Since(began) > 30*time.Second {
+			t.Error("writes wait for a silent copy")
+			break
+		}
+	}
+	if p.Copied() {
+		t.Error("a silent copy counts")
+	}
+	var stop atomic.Bool
+	var writers sync.WaitGroup
+	defer writers.Wait()
+	defer stop.Store(true)
+	for range 2 {
+		writers.Go(func() {
+			for !stop.Load() {
+				write(1)
+			}
+		})
+	}
+	hung.Unlock()
+	c.complete(1)
 }
