@@ -55,3 +55,48 @@ func TestRestartedMasterContinuesWithTheLog(t *testing.T) {
 		}
 	}
 }
+
+// The volume may get several primaries while a master is away. Only one with records that they lack needs a new copy.
+func TestMasterReturnsAfterSeveralTerms(t *testing.T) {
+	for _, diverged := range []bool{false, true} {
+		c, v, p, ino := leadWith(t, func(c net.Conn) net.Conn { return c })
+		write := func(n byte) {
+			t.Helper()
+			_, err := v.Write(ino, uint64(n), []byte{1}, true, store.Origin{})
+			if err = errors.Join(err, v.Sync()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		write(0)
+		if diverged {
+			p.recording.Lock()
+			p.Record = c.record("a")
+			p.recording.Unlock()
+			c.lose("b")
+			write(1)
+		}
+		for term := range byte(3) {
+			p.Close()
+			c.running.Wait()
+			if err := v.CloseWithin(0); err != nil {
+				t.Fatal(err)
+			}
+			c.inSync = nil
+			v, p = c.serve("b")
+			write(2 + term)
+		}
+		defer v.Close()
+		before, _ := os.Stat(c.path("a"))
+		c.heal("b")
+		p.Want([]string{"a"})
+		c.complete(1)
+		p.Close()
+		c.running.Wait()
+		if now, _ := os.Stat(c.path("a")); os.SameFile(before, now) == diverged {
+			t.Errorf("other records: %v, new copy: %v", diverged, !diverged)
+		}
+		if inos := []store.Ino{ino}; !bytes.Equal(contents(t, v, inos)[0], contents(t, c.copies["a"].Open(), inos)[0]) {
+			t.Errorf("other records: %v; the data differs", diverged)
+		}
+	}
+}

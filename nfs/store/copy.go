@@ -24,11 +24,26 @@ func (v *Volume) Position() Position {
 }
 
 // Precedes reports whether a copy that ends at p lacks only records that this volume's log has after
-// it: p is of the present epoch, or of the one before.
+// it: p is of the present epoch, or of the one before, or the log still has its record.
 func (v *Volume) Precedes(p Position) bool {
 	v.mu.RLock()
-	defer v.mu.RUnlock()
-	return p.LSN <= v.t.lsn && (p.Epoch == v.wal.epoch && p.LSN >= v.began.LSN || p.Epoch == v.began.Epoch && p.LSN <= v.began.LSN)
+	began, end := v.began, Position{v.t.lsn, v.wal.epoch}
+	v.mu.RUnlock()
+	if p.Epoch < began.Epoch {
+		return p.LSN > 0 && p.LSN < began.LSN && v.logged(p)
+	}
+	return p.LSN <= end.LSN && (p.Epoch == end.Epoch && p.LSN >= began.LSN || p.Epoch == began.Epoch && p.LSN <= began.LSN)
+}
+
+// logged reports whether the record of a position can be read from the log.
+func (v *Volume) logged(p Position) (found bool) {
+	defer v.holds.add(p.LSN - 1).Release()
+	err := v.ReadLog(p.LSN-1, p.LSN, func(frame []byte, _ uint64) error {
+		r, err := decodeRecord(frame[frameHead:])
+		found = err == nil && Position{r.LSN, r.Epoch} == p
+		return err
+	})
+	return err == nil && found
 }
 
 // ReadLog calls emit with the durable records after an LSN up to another one, in pieces as they are
