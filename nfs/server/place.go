@@ -74,6 +74,7 @@ type Term struct {
 	Handed bool     // the previous primary has stopped
 	InSync []string // other nodes whose copy is complete
 	Wanted []string // other nodes that shall have a copy
+	Spare  bool     // one of InSync is up, and could serve the volume instead
 	// MaxBytes replaces that of the volume's options; 0 means no quota.
 	MaxBytes uint64
 }
@@ -108,6 +109,11 @@ func (s *Server) Lead(name string, t Term) error {
 
 // open opens a volume in order to serve it. Called with the place's use held.
 func (s *Server) open(name string, p *place, t Term) (*export, error) {
+	if t.Spare && p.copy.Open() == nil {
+		if err := store.CheckLog(filepath.Join(s.dir, name, "store")); err != nil {
+			return nil, fmt.Errorf("volume %s is left to a master with a complete copy: %w", name, err)
+		}
+	}
 	v, raw, err := p.copy.Take()
 	if err != nil {
 		if _, have := os.Stat(filepath.Join(s.dir, name, "store")); have == nil && errors.Is(err, fs.ErrNotExist) {

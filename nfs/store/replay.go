@@ -80,6 +80,47 @@ func replay(dir string, lsn uint64, apply func(*Record) error) (last uint64, err
 	return last, nil
 }
 
+// CheckLog returns an error if Open would cut valid records off the log of a closed volume, because one before them is not.
+// Either that is damaged, or a power cut has interrupted their write: only another copy can tell.
+func CheckLog(dir string) error {
+	segs, err := segments(dir)
+	if err != nil || len(segs) == 0 {
+		return err
+	}
+	s := segs[len(segs)-1]
+	next := s.first
+	end, err := readSegment(s, func(r *Record) error {
+		if r.LSN != next {
+			return errTorn
+		}
+		next++
+		return nil
+	})
+	if !errors.Is(err, errTorn) {
+		return err
+	}
+	f, err := os.Open(s.path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	rest := make([]byte, 3*(frameHead+maxRecord)) // a sector may belong to two records
+	n, err := f.ReadAt(rest, end)
+	if err != nil && err != io.EOF {
+		return err
+	}
+	for rest = rest[:n]; len(rest) >= frameHead+8; rest = rest[1:] {
+		passed := uint64(n - len(rest))
+		if lsn := binary.BigEndian.Uint64(rest[frameHead:]); lsn <= next || lsn > next+passed/frameHead { // a record begins with it
+			continue
+		}
+		if _, err := firstFrame(rest); err == nil {
+			return fmt.Errorf("log segment %s is damaged at byte %d, and has records after that", s.path, end)
+		}
+	}
+	return nil
+}
+
 // readSegment returns the offset after the last valid record.
 func readSegment(s segment, apply func(*Record) error) (end int64, err error) {
 	f, err := os.Open(s.path)

@@ -150,3 +150,32 @@ func TestOldRecordBetweenNewOnes(t *testing.T) {
 		t.Fatal("the old record was not valid", err)
 	}
 }
+
+// Damage of any byte before the last record is found. A log that ends anywhere, before zeros or old records, has none.
+func TestCheckLog(t *testing.T) {
+	v := open(t, t.TempDir(), Options{})
+	ino := create(t, v, "f")
+	put(t, v, ino, 0, []byte("x"))
+	segs, _ := segments(v.dir)
+	size, _ := readSegment(segs[0], func(*Record) error { return nil })
+	put(t, v, ino, 0, make([]byte, proto.MaxIO))
+	put(t, v, ino, 0, make([]byte, proto.MaxIO))
+	crash(v)
+	log, err := os.ReadFile(segs[0].path)
+	if err != nil || CheckLog(v.dir) != nil {
+		t.Fatal(err, CheckLog(v.dir))
+	}
+	for at := range size + 1 {
+		if flip(t, segs[0].path, at); CheckLog(v.dir) == nil {
+			t.Errorf("damage at byte %d is not found", at)
+		}
+		flip(t, segs[0].path, at)
+	}
+	for at := size; at < size+50; at++ {
+		for _, rest := range [][]byte{nil, make([]byte, 100), log[:size]} {
+			if err := os.WriteFile(segs[0].path, append(log[:at:at], rest...), 0o600); err != nil || CheckLog(v.dir) != nil {
+				t.Fatalf("an end at byte %d: %v, %v", at, err, CheckLog(v.dir))
+			}
+		}
+	}
+}

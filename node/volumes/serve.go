@@ -299,6 +299,10 @@ func (v *Service) lead(vol *model.Volume) error {
 		}
 	}
 	v.remember(id)
+	spare := slices.ContainsFunc(others(vol.InSync, v.Node.ID), func(node string) bool {
+		n := state.Nodes.Get(v.Store.Snapshot(), node)
+		return n != nil && n.Status == model.NodeReady
+	})
 	return v.server.Lead(id, server.Term{Epoch: vol.Term, Handed: vol.Handed, InSync: others(vol.InSync, v.Node.ID), Wanted: others(vol.Members, v.Node.ID),
-		MaxBytes: vol.MaxBytes})
+		Spare: spare, MaxBytes: vol.MaxBytes})
 }

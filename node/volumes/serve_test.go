@@ -1,8 +1,10 @@
 package volumes
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -190,5 +192,41 @@ func TestMasterWithAHungDiskGivesUpNoCopy(t *testing.T) {
 	}
 	if err := m.record(t.Context(), "data@1", []string{"id-mm2", "id-mm3"}); err != nil {
 		t.Error("it cannot get another one:", err)
+	}
+}
+
+// A replay takes a damaged record for the end of the log. The primary must not make the good copies like its own.
+func TestPrimaryWithADamagedLogLeavesTheVolumeToACopy(t *testing.T) {
+	t.Parallel()
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	m, volume := all["mm1"], replicated(t, c, "data")
+	if err := errors.Join(m.write(t, volume(), "a", []byte("first")), m.write(t, volume(), "b", []byte("second"))); err != nil {
+		t.Fatal(err)
+	}
+	w, _ := m.workers.Load("data@1")
+	w.(*worker).mu.Lock()
+	path := filepath.Join(m.dir, "data@1", "store", "wal-00000000000000000001")
+	closed := m.server.Yield("data@1", false)
+	log, err := os.ReadFile(path)
+	err = errors.Join(closed, err, os.WriteFile(path, bytes.Replace(log, []byte("first"), []byte("First"), 1), 0o600))
+	m.adopt(t.Context(), c.Store.Snapshot())
+	if w.(*worker).mu.Unlock(); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "it is served again", func() bool { return m.server.Serves("data@1") || all["mm2"].server.Serves("data@1") })
+	if volume().Primary != "id-mm2" {
+		t.Fatal("it is served without the records after the damage")
+	}
+	moveAsAsked(t, c, volume, m)
+	tree, end, err := m.tree(t.Context(), volume())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer end()
+	for name, want := range map[string]string{"a": "first", "b": "second"} {
+		if got, err := fs.ReadFile(tree, name); err != nil || string(got) != want {
+			t.Errorf("%s has %q, %v", name, got, err)
+		}
 	}
 }
