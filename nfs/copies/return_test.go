@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"path/filepath"
 	"testing"
 
 	"appliance/nfs/proto"
@@ -98,5 +99,29 @@ func TestMasterReturnsAfterSeveralTerms(t *testing.T) {
 		if inos := []store.Ino{ino}; !bytes.Equal(contents(t, v, inos)[0], contents(t, c.copies["a"].Open(), inos)[0]) {
 			t.Errorf("other records: %v; the data differs", diverged)
 		}
+	}
+}
+
+// A copy that counts as complete must be able to serve the volume.
+func TestCopyWithADamagedFileIsMadeAgain(t *testing.T) {
+	for _, name := range []string{volumeFile, "store/snapshot", "store/epoch"} {
+		c := newCluster(t)
+		p, write := c.writer(Config{Record: c.record("a")})
+		p.Want([]string{"b"})
+		c.complete(1)
+		c.lose("b")
+		c.running.Wait()
+		if err := errors.Join(c.copies["b"].Close(), os.WriteFile(filepath.Join(c.path("b"), name), []byte("damage"), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		write(1)
+		c.heal("b")
+		c.complete(1)
+		p.Close()
+		c.running.Wait()
+		c.inSync = nil
+		v, next := c.serve("b")
+		next.Close()
+		v.Close()
 	}
 }

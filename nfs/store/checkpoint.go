@@ -104,6 +104,9 @@ func (v *Volume) trimSegments() {
 
 // load reads the snapshot and replays the log into table and data files.
 func (v *Volume) load() error {
+	if _, err := usedEpoch(v.dir); err != nil { // a copy that cannot Lead must not count as complete
+		return err
+	}
 	t, err := readSnapshot(v.dir)
 	if errors.Is(err, os.ErrNotExist) {
 		if segs, err := segments(v.dir); err != nil || len(segs) > 0 {

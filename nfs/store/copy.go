@@ -120,21 +120,14 @@ func readPieces(path string, after, to uint64, emit func([]byte, uint64) error) 
 func (v *Volume) Lead(ship Shipper, epoch uint64) (again bool, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	path := filepath.Join(v.dir, epochName)
-	raw, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
+	used, err := usedEpoch(v.dir)
+	if err != nil {
 		return false, err
-	}
-	var used uint64
-	if len(raw) > 0 {
-		if used, err = strconv.ParseUint(string(raw), 10, 64); err != nil {
-			return false, fmt.Errorf("%s is damaged: %w", path, err)
-		}
 	}
 	again = max(used, v.t.epoch) >= epoch
 	epoch = max(epoch, used+1, v.t.epoch+1)
 	// A copy may get a record that is lost here in a crash. So the log alone does not tell which epochs were used.
-	if err := replaceFile(path, strconv.AppendUint(nil, epoch, 10)); err != nil {
+	if err := replaceFile(filepath.Join(v.dir, epochName), strconv.AppendUint(nil, epoch, 10)); err != nil {
 		return again, err
 	}
 	v.began = Position{v.t.lsn, v.t.epoch}
@@ -144,6 +137,20 @@ func (v *Volume) Lead(ship Shipper, epoch uint64) (again bool, err error) {
 
 // epochName is the file with the last epoch in which the volume was the primary.
 const epochName = "epoch"
+
+// usedEpoch reads that file. Without one it returns 0.
+func usedEpoch(dir string) (uint64, error) {
+	path := filepath.Join(dir, epochName)
+	raw, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return 0, err
+	}
+	used, err := strconv.ParseUint(string(raw), 10, 64)
+	if err != nil && len(raw) > 0 {
+		return 0, fmt.Errorf("%s is damaged: %w", path, err)
+	}
+	return used, nil
+}
 
 // Receive logs records of the primary, which follow the last one, in a copy that nobody uses. It returns the last LSN, for
 // which the caller must Wait before it acknowledges them. Records that the copy has already are left out. The error is
