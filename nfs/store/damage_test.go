@@ -92,6 +92,17 @@ func TestChangeOnACopyHidesNoDamage(t *testing.T) {
 	}
 }
 
+// Data files have only numbers, and after a scrub no app has had an error that names the file.
+func TestDamageSaysHowToFindTheFile(t *testing.T) {
+	v, ino, _ := filled(t, t.TempDir())
+	defer v.Close()
+	flip(t, v.files.path(ino), 1)
+	err := v.Scrub(t.Context(), 0)
+	if d := v.Damaged(); err != nil || len(d) != 1 || !strings.Contains(d[0].Fix, fmt.Sprintf("find . -inum %d)", ino)) {
+		t.Error(d, err)
+	}
+}
+
 func TestDamagedChecksumIsMended(t *testing.T) {
 	v, ino, data := filled(t, t.TempDir())
 	defer v.Close()
