@@ -136,6 +136,10 @@ func (v *Service) duplicate(ctx context.Context, source *model.Volume, to string
 	made, err := v.Restore(ctx, to, r)
 	r.CloseWithError(errors.New("the copy has ended"))
 	<-done
+	if err != nil && ctx.Err() == nil && !errors.As(err, new(*model.Error)) {
+		err = model.Errorf(model.CodeUnavailable, "volume %s was not copied, and nothing has changed", source.Name).Because("%v", err).
+			Try("run the command again: a copy ends when its volume gets another master. If that does not help: appliance doctor")
+	}
 	return made, err
 }
 

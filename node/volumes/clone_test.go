@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"errors"
 	"io"
 	"math/rand/v2"
 	"net/http"
@@ -62,6 +63,10 @@ func TestSnapshotAndRestore(t *testing.T) {
 	}
 
 	c.Must(&command.PutVolume{Volume: model.Volume{Name: "unreadable", Primary: "gone"}})
+	var failed *model.Error
+	if _, err := v.Snapshot(t.Context(), "unreadable"); !errors.As(err, &failed) || failed.Fix == "" || !strings.Contains(failed.Why, "was removed") {
+		t.Errorf("a copy that fails has no reason or advice: %v", err)
+	}
 	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: name, Path: "/data"}}})
 	c.Run("db.1", "/test/db", "mm1")
 	if err := v.Clone(t.Context(), "unreadable", name, true); err == nil || !strings.Contains(err.Error(), "is in use") {
