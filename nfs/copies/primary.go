@@ -445,7 +445,7 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 		}
 		at = v.Position().LSN
 		if hold = v.Hold(at); hold == nil {
-			return errors.New("the log was just deleted")
+			return errors.New("the log was just deleted, or is damaged")
 		}
 		p.Log.Info("making a new copy of a volume", "node", node)
 		if err = sendAll(c, node, v, file, p.Compare != nil && p.Compare()); err == nil {

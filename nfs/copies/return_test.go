@@ -125,3 +125,36 @@ func TestCopyWithADamagedFileIsMadeAgain(t *testing.T) {
 		v.Close()
 	}
 }
+
+// A master cannot continue with the primary's log if that is damaged. It gets a new copy.
+func TestMasterReturnsToADamagedLog(t *testing.T) {
+	c, v, p, ino := leadWith(t, func(c net.Conn) net.Conn { return c })
+	p.recording.Lock()
+	p.Record = c.record("a")
+	p.recording.Unlock()
+	c.lose("b")
+	data := bytes.Repeat([]byte("missed"), 10_000)
+	for n := range uint64(3) {
+		_, err := v.Write(ino, n, data, true, store.Origin{})
+		if err = errors.Join(err, v.Sync()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	segments, _ := filepath.Glob(filepath.Join(c.path("a"), "store", "wal-*"))
+	last := segments[len(segments)-1]
+	log, err := os.ReadFile(last)
+	if err != nil {
+		t.Fatal(err)
+	}
+	log[bytes.Index(log, data)]++
+	if err := os.WriteFile(last, log, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c.heal("b")
+	c.complete(1)
+	p.Close()
+	c.running.Wait()
+	if inos := []store.Ino{ino}; !bytes.Equal(contents(t, v, inos)[0], contents(t, c.copies["b"].Open(), inos)[0]) {
+		t.Error("the data differs")
+	}
+}

@@ -96,6 +96,10 @@ func (v *Volume) putLog(put Part, from uint64) error {
 		return err
 	}
 	for _, s := range after(segs, from) {
+		// A restore would take damage for the end of the log, and have data with only some of the later changes.
+		if err := v.ReadLog(max(from, s.first-1), min(lsn, s.last), func([]byte, uint64) error { return nil }); err != nil {
+			return err
+		}
 		limit, known := v.wal.length(s)
 		if !known {
 			limit = math.MaxInt64

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
 // A backup has the state of one moment, although files are written, cut, removed and created while it
@@ -216,5 +218,33 @@ func BenchmarkRestoreLargeFile(b *testing.B) {
 		if err := RestorePart(b.TempDir(), dataName(7), bytes.NewReader(data)); err != nil {
 			b.Fatal(err)
 		}
+	}
+}
+
+// A backup fails if the log that it needs is damaged, and a later one works.
+func TestBackupWithDamagedLog(t *testing.T) {
+	for _, closed := range []bool{false, true} { // the segment
+		synctest.Test(t, func(t *testing.T) {
+			v := open(t, t.TempDir(), Options{})
+			defer v.Close()
+			ino := create(t, v, "f")
+			put(t, v, ino, 0, make([]byte, 2*diskBlock))
+			segs, _ := segments(v.dir)
+			flip(t, segs[0].path, diskBlock)
+			part := func(name string, _ int64, r io.Reader) error {
+				put(t, v, ino, 0, []byte(name))
+				if _, err := io.Copy(io.Discard, r); err != nil || !closed {
+					return err
+				}
+				return v.Checkpoint()
+			}
+			if err := v.Backup(part); err == nil || !strings.Contains(err.Error(), "damaged") {
+				t.Errorf("closed segment %v: the first backup: %v", closed, err)
+			}
+			time.Sleep(2 * checkpointPoll)
+			if err := v.Backup(part); err != nil {
+				t.Errorf("closed segment %v: the second backup: %v", closed, err)
+			}
+		})
 	}
 }

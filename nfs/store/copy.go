@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"syscall"
 )
 
 // Position is a place in a volume's log: the last record before it. Equal positions have equal
@@ -47,7 +48,8 @@ func (v *Volume) logged(p Position) (found bool) {
 }
 
 // ReadLog calls emit with the durable records after an LSN up to another one, in pieces as they are
-// in the log. The log must be held.
+// in the log. The log must be held. Damage is an error, and causes a checkpoint, after which the volume does not need that
+// part any more.
 func (v *Volume) ReadLog(after, to uint64, emit func(frames []byte, last uint64) error) error {
 	segs, err := segments(v.dir)
 	if err != nil {
@@ -63,7 +65,13 @@ func (v *Volume) ReadLog(after, to uint64, emit func(frames []byte, last uint64)
 		if s.first > after+1 {
 			break
 		}
-		if after, err = readPieces(s.path, after, min(to, s.last), emit); err != nil {
+		after, err = readPieces(s.path, after, min(to, s.last), emit)
+		if err == nil && after < min(to, s.last) || errors.Is(err, syscall.EIO) {
+			v.badSegment.Store(max(s.first, v.badSegment.Load()))
+			v.o.Log.Warn("volume: a log segment is damaged; check the disk", "path", s.path, "after", after)
+			return fmt.Errorf("log segment %s is damaged after record %d; it is being replaced, so try again", s.path, after)
+		}
+		if err != nil {
 			return err
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"sort"
 	"strconv"
 	"strings"
@@ -80,8 +81,8 @@ func replay(dir string, lsn uint64, apply func(*Record) error) (last uint64, err
 	return last, nil
 }
 
-// CheckLog returns an error if Open would cut valid records off the log of a closed volume, because one before them is not.
-// Either that is damaged, or a power cut has interrupted their write: only another copy can tell.
+// CheckLog returns an error if Open would cut records off the log of a closed volume, because one is not valid.
+// Either that is damaged, or a power cut has interrupted its write: only another copy can tell.
 func CheckLog(dir string) error {
 	segs, err := segments(dir)
 	if err != nil || len(segs) == 0 {
@@ -109,16 +110,37 @@ func CheckLog(dir string) error {
 	if err != nil && err != io.EOF {
 		return err
 	}
-	for rest = rest[:n]; len(rest) >= frameHead+8; rest = rest[1:] {
-		passed := uint64(n - len(rest))
-		if lsn := binary.BigEndian.Uint64(rest[frameHead:]); lsn <= next || lsn > next+passed/frameHead { // a record begins with it
-			continue
-		}
-		if _, err := firstFrame(rest); err == nil {
-			return fmt.Errorf("log segment %s is damaged at byte %d, and has records after that", s.path, end)
-		}
+	if rest = rest[:n]; beginsRecord(rest, next) || hasLaterRecord(rest, next) {
+		return fmt.Errorf("log segment %s has a damaged or incomplete record at byte %d", s.path, end)
 	}
 	return nil
+}
+
+// lsnSize is the bytes of the LSN, with which a record begins.
+const lsnSize = 8
+
+// beginsRecord reports whether b begins with a frame that has an LSN, or would be valid with it.
+func beginsRecord(b []byte, lsn uint64) bool {
+	if len(b) < frameHead+lsnSize {
+		return false
+	}
+	mended := slices.Clone(b)
+	binary.BigEndian.PutUint64(mended[frameHead:], lsn)
+	_, err := firstFrame(mended)
+	return err == nil || binary.BigEndian.Uint64(b[frameHead:]) == lsn
+}
+
+// hasLaterRecord reports whether b, which begins at the place of an LSN, has a valid record after that.
+func hasLaterRecord(b []byte, lsn uint64) bool {
+	for at := 0; at+frameHead+lsnSize <= len(b); at++ {
+		if found := binary.BigEndian.Uint64(b[at+frameHead:]); found <= lsn || found > lsn+uint64(at)/frameHead {
+			continue
+		}
+		if _, err := firstFrame(b[at:]); err == nil {
+			return true
+		}
+	}
+	return false
 }
 
 // readSegment returns the offset after the last valid record.

@@ -151,7 +151,7 @@ func TestOldRecordBetweenNewOnes(t *testing.T) {
 	}
 }
 
-// Damage of any byte before the last record is found. A log that ends anywhere, before zeros or old records, has none.
+// Damage of any byte is found, also in the last record. A log that ends with a record, before zeros or old records, has none.
 func TestCheckLog(t *testing.T) {
 	v := open(t, t.TempDir(), Options{})
 	ino := create(t, v, "f")
@@ -171,11 +171,19 @@ func TestCheckLog(t *testing.T) {
 		}
 		flip(t, segs[0].path, at)
 	}
-	for at := size; at < size+50; at++ {
-		for _, rest := range [][]byte{nil, make([]byte, 100), log[:size]} {
-			if err := os.WriteFile(segs[0].path, append(log[:at:at], rest...), 0o600); err != nil || CheckLog(v.dir) != nil {
-				t.Fatalf("an end at byte %d: %v, %v", at, err, CheckLog(v.dir))
-			}
+	for _, rest := range [][]byte{nil, make([]byte, 100), log[:size]} {
+		if err := os.WriteFile(segs[0].path, append(log[:size:size], rest...), 0o600); err != nil || CheckLog(v.dir) != nil {
+			t.Fatalf("%d bytes after the end: %v, %v", len(rest), err, CheckLog(v.dir))
 		}
+		for at := range size {
+			if flip(t, segs[0].path, at); CheckLog(v.dir) == nil {
+				t.Errorf("%d bytes after the end: damage at byte %d is not found", len(rest), at)
+			}
+			flip(t, segs[0].path, at)
+		}
+	}
+	clear(log[size:][:diskBlock])
+	if err := os.WriteFile(segs[0].path, log, 0o600); err != nil || CheckLog(v.dir) == nil {
+		t.Errorf("a lost block before the last record is not found: %v", err)
 	}
 }

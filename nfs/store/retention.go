@@ -71,11 +71,11 @@ func (h *Hold) Held() bool {
 	return h.in.all[h]
 }
 
-// Hold keeps the log after an LSN. It returns nil if a part of that is deleted already.
-func (v *Volume) Hold(after uint64) *Hold {
-	h := v.holds.add(after)
+// Hold keeps the log after an LSN. It returns nil if a part of that is deleted already, or known to be damaged.
+func (v *Volume) Hold(lsn uint64) *Hold {
+	h := v.holds.add(lsn)
 	segs, err := segments(v.dir)
-	if err != nil || len(segs) == 0 || segs[0].first > after+1 {
+	if segs = after(segs, lsn); err != nil || len(segs) == 0 || segs[0].first > lsn+1 || segs[0].first <= v.badSegment.Load() {
 		h.Release()
 		return nil
 	}

@@ -67,8 +67,9 @@ type Volume struct {
 	old   oldLog
 	began Position // of the present epoch
 
-	checkpointing sync.Mutex   // held during one; locked before all others
-	replayed      atomic.Int64 // about the bytes of log from before Open, until the first checkpoint
+	checkpointing sync.Mutex    // held during one; locked before all others
+	replayed      atomic.Int64  // about the bytes of log from before Open, until the first checkpoint
+	badSegment    atomic.Uint64 // first LSN of the last segment in which ReadLog has found damage; 0: none
 
 	summedAt    atomic.Uint64 // no block with a valid stored checksum has changed after this LSN
 	scrub       scrubState
@@ -258,6 +259,9 @@ func (v *Volume) background(ctx context.Context) {
 
 // checkpointDue gets the time since the last one began.
 func (v *Volume) checkpointDue(since time.Duration) bool {
+	if v.badSegment.Load() > v.summedAt.Load() { // a replay would need it
+		return true
+	}
 	size := v.wal.size() + v.replayed.Load()
 	if size <= v.o.Checkpoint {
 		return size > 0 && since > checkpointEvery
