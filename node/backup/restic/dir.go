@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"time"
 
 	"appliance/raft/durable"
 )
@@ -94,16 +95,21 @@ func (d Dir) Remove(ctx context.Context, name string) error {
 // Close implements Storage.
 func (d Dir) Close() error { return nil }
 
-// Mounted returns s with calls that end when their context does, and for a single file after callTimeout. The system
+// Mounted returns s with calls that end when their context does, or after a timeout. The system
 // calls of a Dir wait for as long as the server of its mount is away.
 func Mounted(s Storage) Storage { return mounted{s} }
 
 type mounted struct{ Storage }
 
+// listTimeout is longer than that of one file: a repository may have a million.
+const listTimeout = 4 * callTimeout
+
 var errSilent = errors.New("its disk does not answer")
 
-// await returns the result of call, or leaves that behind when ctx ends.
-func await[T any](ctx context.Context, call func() (T, error)) (none T, err error) {
+// await returns the result of call, or leaves that behind when ctx ends or after the limit.
+func await[T any](ctx context.Context, limit time.Duration, call func() (T, error)) (none T, err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, errSilent)
+	defer cancel()
 	var out T
 	done := make(chan error, 1)
 	go func() {
@@ -121,28 +127,22 @@ func await[T any](ctx context.Context, call func() (T, error)) (none T, err erro
 
 // Save implements Storage.
 func (m mounted) Save(ctx context.Context, name string, data []byte) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, callTimeout, errSilent)
-	defer cancel()
-	_, err := await(ctx, func() (any, error) { return nil, m.Storage.Save(ctx, name, data) })
+	_, err := await(ctx, callTimeout, func() (any, error) { return nil, m.Storage.Save(ctx, name, data) })
 	return err
 }
 
 // Load implements Storage.
 func (m mounted) Load(ctx context.Context, name string, offset, length int64) ([]byte, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, callTimeout, errSilent)
-	defer cancel()
-	return await(ctx, func() ([]byte, error) { return m.Storage.Load(ctx, name, offset, length) })
+	return await(ctx, callTimeout, func() ([]byte, error) { return m.Storage.Load(ctx, name, offset, length) })
 }
 
 // List implements Storage.
 func (m mounted) List(ctx context.Context, dir string) ([]Entry, error) {
-	return await(ctx, func() ([]Entry, error) { return m.Storage.List(ctx, dir) })
+	return await(ctx, listTimeout, func() ([]Entry, error) { return m.Storage.List(ctx, dir) })
 }
 
 // Remove implements Storage.
 func (m mounted) Remove(ctx context.Context, name string) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, callTimeout, errSilent)
-	defer cancel()
-	_, err := await(ctx, func() (any, error) { return nil, m.Storage.Remove(ctx, name) })
+	_, err := await(ctx, callTimeout, func() (any, error) { return nil, m.Storage.Remove(ctx, name) })
 	return err
 }

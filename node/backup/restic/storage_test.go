@@ -287,11 +287,14 @@ func TestMountThatHangs(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		_, err := s.Load(ctx, "x", 0, 0)
-		for i, err := range []error{err, s.Save(ctx, "x", nil), s.Remove(ctx, "x")} {
+		_, listed := s.List(ctx, ".")
+		for i, err := range []error{err, listed, s.Save(ctx, "x", nil), s.Remove(ctx, "x")} {
 			if !errors.Is(err, errSilent) {
 				t.Errorf("call %d: %v", i, err)
 			}
 		}
+		ctx, cancel = context.WithTimeout(ctx, time.Second)
+		defer cancel()
 		if _, err := s.List(ctx, "."); !errors.Is(err, context.DeadlineExceeded) {
 			t.Error(err)
 		}
