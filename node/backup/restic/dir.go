@@ -104,9 +104,13 @@ type mounted struct{ Storage }
 // listTimeout is longer than that of one file: a repository may have a million.
 const listTimeout = 4 * callTimeout
 
+// finishTime is how long a call is awaited after its context has ended. Otherwise a disk that works would store a lock
+// that nobody removes.
+const finishTime = time.Second
+
 var errSilent = errors.New("its disk does not answer")
 
-// await returns the result of call, or leaves that behind when ctx ends or after the limit.
+// await returns the result of call, or leaves that behind soon after ctx has ended or after the limit.
 func await[T any](ctx context.Context, limit time.Duration, call func() (T, error)) (none T, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, errSilent)
 	defer cancel()
@@ -121,6 +125,11 @@ func await[T any](ctx context.Context, limit time.Duration, call func() (T, erro
 	case err := <-done:
 		return out, err
 	case <-ctx.Done():
+	}
+	select {
+	case err := <-done:
+		return out, err
+	case <-time.After(finishTime):
 		return none, context.Cause(ctx)
 	}
 }

@@ -359,3 +359,25 @@ func TestFullBucket(t *testing.T) {
 		}
 	}
 }
+
+// A lock that is stored after its owner has given up would keep others out until it is stale.
+func TestInterruptionLeavesNoLock(t *testing.T) {
+	d := Dir(t.TempDir())
+	r := create(t, d)
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		r.storage = Mounted(&calls{load: d.Load, list: d.List, remove: d.Remove, save: func(_ context.Context, name string, data []byte) error {
+			cancel()
+			time.Sleep(50 * time.Millisecond)
+			return d.Save(t.Context(), name, data)
+		}})
+		if err := r.Locked(ctx, true, context.Cause); !errors.Is(err, context.Canceled) {
+			t.Error(err)
+		}
+		time.Sleep(time.Minute)
+		if left, err := d.List(t.Context(), lockDir); err != nil || len(left) > 0 {
+			t.Error(left, err)
+		}
+	})
+}
