@@ -33,7 +33,7 @@ func (s *Server) mayLeave(ctx context.Context) error {
 }
 
 // mayRemove refuses to remove a node that is alive or that the cluster needs.
-func (s *Server) mayRemove(n *model.Node, risk string) error {
+func (s *Server) mayRemove(ctx context.Context, n *model.Node, risk string) error {
 	switch {
 	case n.Status == model.NodeLeft:
 		return nil
@@ -47,12 +47,29 @@ func (s *Server) mayRemove(n *model.Node, risk string) error {
 	if err := s.majorityWithout(n); err != nil {
 		return err
 	}
-	if only := state.OnlyCopies(s.Store.Snapshot(), n.ID, func(string) bool { return true }); len(only) > 0 && risk != RiskLoseLocalData {
+	if risk == RiskLoseLocalData {
+		return nil
+	}
+	if only := s.onlyOn(ctx, n.ID); len(only) > 0 {
 		return model.Errorf(model.CodeDenied, "only node %s has the latest data of volume %s", n.Name, strings.Join(only, ", ")).
 			Because("a removed node cannot come back with its data").
 			Try("start it again; or, if it is lost for ever: appliance nodes rm %s --accept-risk=%s", n.Name, RiskLoseLocalData)
 	}
 	return nil
+}
+
+// onlyOn returns the volumes whose latest data only a node that is down has. If it is still the primary, the other
+// masters are asked: nobody has recorded it if they have lost their copies since.
+func (s *Server) onlyOn(ctx context.Context, node string) []string {
+	snap := s.Store.Snapshot()
+	only := state.OnlyCopies(snap, node, func(string) bool { return true })
+	for v := range state.Volumes.All(snap) {
+		has := func(id string) bool { return id != node && s.Cluster.Alive(id) && s.Volumes.HasCopy(ctx, v, id) == nil }
+		if v.Primary == node && !slices.Contains(only, v.Name) && !slices.ContainsFunc(v.InSync, has) {
+			only = append(only, v.Name)
+		}
+	}
+	return only
 }
 
 // majorityWithout refuses to remove a voter if the others would have no

@@ -46,6 +46,9 @@ func TestRemoveNode(t *testing.T) {
 			down(h, "ms2")
 			h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "removed", InSync: []string{"removed", "id-ms2"}}})
 		}},
+		{name: "a primary whose copy is gone", node: "ms2", prepare: copyOn("id-mm3"), status: 403, says: "volume data"},
+		{name: "a primary whose copy is gone, risk accepted", node: "ms2", prepare: copyOn("id-mm3"), risk: "?accept-risk=" + api.RiskLoseLocalData, status: 200},
+		{name: "a primary whose copy can take over", node: "ms2", prepare: copyOn("id-mm2"), status: 200},
 		{name: "the only copy, risk accepted", node: "ms2", prepare: onlyCopy, risk: "?accept-risk=" + api.RiskLoseLocalData, status: 200},
 		{name: "the only copy, with another risk accepted", node: "ms2", prepare: onlyCopy, risk: "?accept-risk=yes", status: 403, says: "volume data"},
 	}
@@ -74,6 +77,15 @@ func TestRemoveNode(t *testing.T) {
 func onlyCopy(h *fixture) {
 	h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-ms2", InSync: []string{"id-ms2"}}})
 	down(h, "ms2")
+}
+
+// copyOn is onlyCopy with a master that the state calls complete. Only mm2 really has data.
+func copyOn(id string) func(*fixture) {
+	return func(h *fixture) {
+		h.server.Volumes = reported{}
+		h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-ms2", InSync: []string{"id-ms2", id}}})
+		down(h, "ms2")
+	}
 }
 
 func TestLeaveWithTheOnlyCopy(t *testing.T) {
