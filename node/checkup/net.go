@@ -146,6 +146,8 @@ func (c *Service) volumes(snap *state.Snapshot) (out []doctor.Volume, b doctor.B
 			b.Since = row.CreatedAt
 		}
 		v := doctor.Volume{Name: row.Name, Possible: possible, Wanted: len(row.Members), Dir: "volumes/" + row.Identity()}
+		primary := present(snap, row.Primary)
+		v.Orphaned = primary == nil || primary.Status == model.NodeDown
 		for _, id := range row.Members {
 			if n := present(snap, id); n != nil && c.Members.Answers(id) && !slices.Contains(row.InSync, id) {
 				v.Behind = append(v.Behind, n.Name)

@@ -185,9 +185,9 @@ func checkVolumes(s *Sample, _ Previous) []Finding {
 	var few, stale []string // one finding for all: the loss of a master concerns most volumes
 	for _, v := range s.Volumes {
 		switch {
-		case v.Alive == 0:
+		case v.Alive == 0 || v.Orphaned:
 			out = append(out, Finding{Code: VolumeAway, Severity: Error, Subject: v.Name, hold: awayHold, What: "volume " + v.Name + " is not available, and apps that use it wait",
-				Why: "no master that answers has a complete copy", Fix: v.remedies()})
+				Why: "no master that answers has a complete copy that it can use", Fix: v.remedies()})
 		case v.Alive == 1 && v.Possible > 1:
 			out = append(out, Finding{Code: OneCopy, Severity: Warning, Subject: v.Name, hold: copyHold, What: "volume " + v.Name + " has one copy only: it is lost with the disk of its master",
 				Why: "other masters are still copying it, or cannot", Fix: "see who has a copy: appliance volumes; see why in the logs of the masters: journalctl -u appliance"})
@@ -213,7 +213,9 @@ func checkVolumes(s *Sample, _ Previous) []Finding {
 // remedies says what to do if no complete copy can be reached.
 func (v Volume) remedies() string {
 	fix := "if its data is lost for ever: "
-	if len(v.Complete) > 0 {
+	if v.Alive > 0 {
+		fix = "start the master that has served it, or see in the logs of the others why none takes over: journalctl -u appliance; " + fix
+	} else if len(v.Complete) > 0 {
 		fix = "start one of the masters that have one: " + strings.Join(v.Complete, ", ") + "; if they are lost for ever: "
 	}
 	if len(v.Behind) > 0 {

@@ -90,6 +90,9 @@ func TestExamine(t *testing.T) {
 		{"no snapshot, but nothing to save", func(s *Sample) { s.Snapshot.At, s.Snapshot.Wanted = time.Time{}, false }, ""},
 		{"no snapshot, but just started", func(s *Sample) { s.Snapshot.At, s.Snapshot.Started = time.Time{}, t0.Add(-time.Minute) }, ""},
 		{"a damaged file", func(s *Sample) { s.Damaged = []Damage{{"/audit/1", "a bit", "copy it"}} }, "D051 error"},
+		{"a volume that no copy takes over", func(s *Sample) {
+			s.Volumes = []Volume{{Name: "notes", Complete: []string{"mm1", "mm2"}, Alive: 1, Possible: 2, Orphaned: true}}
+		}, "D052 error"},
 		{"a volume without its masters", func(s *Sample) { s.Volumes = []Volume{{Name: "notes", Complete: []string{"mm1"}, Possible: 2}} }, "D052 error"},
 		{"a volume with one copy", func(s *Sample) {
 			s.Volumes = []Volume{{Name: "notes", Complete: []string{"mm1"}, Alive: 1, Possible: 3}}

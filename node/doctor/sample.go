@@ -53,6 +53,7 @@ type Volume struct {
 	Wanted   int      // how many masters shall have one
 	Dir      string   // of each copy, in the data directory
 	Behind   []string // masters that answer and shall have a copy, but have no complete one
+	Orphaned bool     // its primary is down or was removed
 }
 
 // VolumeFault is a volume that this master should serve, but cannot.
