@@ -140,6 +140,7 @@ func (v *Service) replace(ctx context.Context, vol *model.Volume, why string) er
 	var at store.Position
 	found := make(chan func(), len(vol.InSync))
 	asked := 0
+	warned, _ := v.warned.Load(vol.Identity())
 	for _, id := range vol.InSync {
 		if id == vol.Primary || !v.Alive(id) || v.Lost(id) {
 			continue
@@ -151,7 +152,9 @@ func (v *Service) replace(ctx context.Context, vol *model.Volume, why string) er
 				if errors.Is(err, errReplaced) {
 					v.replaced.Store(vol.Identity(), vol.Term)
 				} else if err != nil {
-					v.Log.Warn("a master with a copy of a volume does not answer", "volume", vol.Name, "node", id, "err", err)
+					if v.warned.Store(vol.Identity(), vol.Epoch); warned != vol.Epoch {
+						v.Log.Warn("a master with a copy of a volume does not answer", "volume", vol.Name, "node", id, "err", err)
+					}
 				} else if best == nil || got.Epoch > at.Epoch || got.Epoch == at.Epoch && got.LSN > at.LSN {
 					best, at = []string{id}, got
 				} else if got == at {

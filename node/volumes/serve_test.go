@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -228,5 +229,21 @@ func TestPrimaryWithADamagedLogLeavesTheVolumeToACopy(t *testing.T) {
 		if got, err := fs.ReadFile(tree, name); err != nil || string(got) != want {
 			t.Errorf("%s has %q, %v", name, got, err)
 		}
+	}
+}
+
+// The leader asks ten times a second, for as long as the primary is lost.
+func TestMissingCopyIsLoggedOnce(t *testing.T) {
+	var log bytes.Buffer
+	v := storage(t, commandtest.New(), "id-mm1", t.TempDir())
+	v.Log, v.Alive = slog.New(slog.NewTextHandler(&log, nil)), func(string) bool { return true }
+	for _, epoch := range []uint64{1, 1, 1, 2, 2} {
+		vol := &model.Volume{Name: "data", ID: "1", Epoch: epoch, Primary: "id-mm2", InSync: []string{"id-mm2", "id-mm1"}}
+		if err := v.replace(t.Context(), vol, "test"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if strings.Count(log.String(), "does not answer") != 2 {
+		t.Errorf("want one line for each epoch:\n%s", &log)
 	}
 }

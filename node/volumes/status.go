@@ -47,6 +47,7 @@ func (v *Service) remember(identity string) {
 func (v *Service) forget(identity string) error {
 	v.failures.Delete(identity)
 	v.replaced.Delete(identity)
+	v.warned.Delete(identity)
 	return os.RemoveAll(v.mark(identity))
 }
 

@@ -49,6 +49,7 @@ type Service struct {
 	workers  sync.Map // identity -> *worker
 	failures sync.Map // identity -> why this master could not begin to serve the volume
 	replaced sync.Map // identity -> a term of which other masters have said that it is over
+	warned   sync.Map // identity -> the epoch for which replace has logged why copies cannot take over
 
 	mounting   singleflight.Group // of other NFS servers
 	unmounting sync.Mutex         // held while unused ones are unmounted
