@@ -85,6 +85,16 @@ func (c *Client) file(fileid uint64, fh []byte) *File {
 	return f
 }
 
+// lockedFile is file with life held. It has the errors of acquire.
+func (c *Client) lockedFile(by Caller, fileid uint64, fh []byte) (*File, error) {
+	f := c.file(fileid, fh)
+	if err := c.acquire(by, f.life); err != nil {
+		c.drop(f)
+		return nil, err
+	}
+	return f, nil
+}
+
 func (c *Client) drop(f *File) {
 	c.smu.Lock()
 	defer c.smu.Unlock()
@@ -149,9 +159,8 @@ func (c *Client) forget(s *openState) {
 
 // open opens a file by handle. Every Open needs one Close.
 func (c *Client) open(by Caller, fh []byte, fileid uint64) (*File, error) {
-	f := c.file(fileid, fh)
-	if err := c.acquire(by, f.life); err != nil {
-		c.drop(f)
+	f, err := c.lockedFile(by, fileid, fh)
+	if err != nil {
 		return nil, err
 	}
 	defer func() { <-f.life }()
@@ -224,9 +233,8 @@ func (c *Client) create(by Caller, dir []byte, name string, set proto.SetAttr, e
 	if err != nil {
 		return nil, proto.Attr{}, c.abandon(s, err)
 	}
-	f := c.file(a.Fileid, a.FH)
-	if err := c.acquire(by, f.life); err != nil {
-		c.drop(f)
+	f, err := c.lockedFile(by, a.Fileid, a.FH)
+	if err != nil {
 		return nil, proto.Attr{}, c.abandon(s, err)
 	}
 	defer func() { <-f.life }()
@@ -239,7 +247,7 @@ func (c *Client) create(by Caller, dir []byte, name string, set proto.SetAttr, e
 	return f, a, nil
 }
 
-// closeState sends CLOSE. The state is removed even after an error.
+// closeState sends CLOSE. The state is removed even after an error, in the background if the caller is killed.
 func (c *Client) closeState(by Caller, s *openState) error {
 	err := c.do(by, request{func(o *ops) {
 		o.putfh(s.fh)

@@ -34,7 +34,8 @@ var errOutrun = errors.New("the volume changes faster than it can be copied: the
 // It consists of the inode table, the data files as they are while they are read, and the log since
 // the table was encoded. After a crash the disk has the same: data with some of the later changes.
 // So Open makes the volume from the copy as it does after a crash. Until Backup returns, the log is
-// kept. Blocks that are damaged and cannot be repaired are damaged in the copy, too.
+// kept. Blocks that are damaged and cannot be repaired are damaged in the copy, too. Damage in the log is an
+// error, see ReadLog.
 func (v *Volume) Backup(put Part) error { return v.BackupFor("", put) }
 
 // BackupFor is Backup for a new copy, which will replace the old one of a node. It fails if that may have a block which

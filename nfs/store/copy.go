@@ -25,7 +25,8 @@ func (v *Volume) Position() Position {
 }
 
 // Precedes reports whether a copy that ends at p lacks only records that this volume's log has after
-// it: p is of the present epoch, or of the one before, or the log still has its record.
+// it: p is of the present epoch, or of the one before, or the log still has its record. For that it reads the disk, and
+// an error means false.
 func (v *Volume) Precedes(p Position) bool {
 	v.mu.RLock()
 	began, end := v.began, Position{v.t.lsn, v.wal.epoch}

@@ -108,8 +108,8 @@ func (v *Service) act(ctx context.Context, vol *model.Volume, do shell.Action, a
 	return cmp.Or(v.departed(ctx, vol), fileError(err, vol.Name))
 }
 
-// maxLinks limits the symbolic links in a path, as Linux does.
-const maxLinks = 40
+// maxSymlinks limits the symbolic links in a path, as Linux does.
+const maxSymlinks = 40
 
 // resolve returns the name that a path has in a tree, after following each symbolic link before a slash.
 func resolve(tree shell.Tree, at string) (string, error) {
@@ -119,7 +119,7 @@ func resolve(tree shell.Tree, at string) (string, error) {
 	}
 	for links := 0; rest != ""; {
 		part, after, slash := strings.Cut(rest, "/")
-		if name, rest = path.Join(name, part), after; name == ".." || links > maxLinks {
+		if name, rest = path.Join(name, part), after; name == ".." || links > maxSymlinks {
 			return "", &fs.PathError{Op: "open", Path: at, Err: syscall.ELOOP}
 		}
 		if !slash {

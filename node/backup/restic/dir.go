@@ -96,7 +96,8 @@ func (d Dir) Remove(ctx context.Context, name string) error {
 func (d Dir) Close() error { return nil }
 
 // Mounted returns s with calls that end when their context does, or after a timeout. The system
-// calls of a Dir wait for as long as the server of its mount is away.
+// calls of a Dir wait for as long as the server of its mount is away. Such a call returns an error, but may still take
+// effect later, so the data of a Save that has failed must not be modified.
 func Mounted(s Storage) Storage { return mounted{s} }
 
 type mounted struct{ Storage }
