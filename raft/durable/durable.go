@@ -11,6 +11,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // ErrDamaged says that a sealed file was changed or truncated.
@@ -80,6 +82,16 @@ func SyncDir(path string) error {
 	}
 	defer d.Close()
 	return d.Sync()
+}
+
+// SyncFS makes everything on the file system of path durable, also what other programs have written (syncfs(2)).
+func SyncFS(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return os.NewSyscallError("syncfs", unix.Syncfs(int(f.Fd())))
 }
 
 // Aside moves path, a file or a directory, into the directory to, with the time in its new name. It returns the new path.
