@@ -135,7 +135,7 @@ func unpack(ctx context.Context, img client.Image, snapshotter string) error {
 	if err != nil || ok {
 		return err
 	}
-	return img.Unpack(ctx, snapshotter)
+	return img.Unpack(ctx, snapshotter, syncLayers)
 }
 
 // discard removes what Create has made, as far as it exists.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/containerd/containerd/v2/client"
+	"github.com/containerd/containerd/v2/core/diff"
 	"github.com/containerd/containerd/v2/core/images"
 	"github.com/containerd/containerd/v2/core/remotes"
 	"github.com/containerd/containerd/v2/core/remotes/docker"
@@ -22,6 +23,10 @@ import (
 
 	"appliance/sched/runtime"
 )
+
+// syncLayers makes the files of a layer durable before containerd records it as unpacked. Otherwise they are empty after a
+// power cut, and no pull repairs them (findings/containerd-pull-does-not-sync.sh).
+var syncLayers = client.WithUnpackApplyOpts(diff.WithSyncFs(true))
 
 // Pull fetches from opts.Endpoint if set, else from the reference's host.
 // containerd's content store lets concurrent pulls share blobs.
@@ -34,7 +39,7 @@ func (r *Runtime) Pull(ctx context.Context, ref string, opts runtime.PullOptions
 	meter := &meter{report: opts.Progress}
 	img, err := r.client.Pull(ctx, name.String(),
 		client.WithResolver(resolver(name, opts, meter)),
-		client.WithPullUnpack, client.WithPullSnapshotter(r.snapshotter),
+		client.WithPullUnpack, client.WithUnpackOpts([]client.UnpackOpt{syncLayers}), client.WithPullSnapshotter(r.snapshotter),
 		client.WithImageHandlerWrapper(meter.wrap))
 	if err != nil {
 		return runtime.Image{}, pullError(err, ref)
@@ -170,7 +175,7 @@ func (r *Runtime) Import(ctx context.Context, in io.Reader) ([]runtime.Image, er
 			}
 			continue
 		}
-		if err := img.Unpack(ctx, r.snapshotter); err != nil {
+		if err := unpack(ctx, img, r.snapshotter); err != nil {
 			return nil, runtime.Fail(nil, err, "unpack image %s", i.Name)
 		}
 		desc, err := r.describe(ctx, img)

@@ -2,8 +2,11 @@ package containerd
 
 import (
 	"bytes"
+	"cmp"
+	"os"
 	"testing"
 
+	"appliance/raft/needs"
 	"appliance/sched/runtime"
 	"appliance/sched/runtime/runtimetest"
 )
@@ -76,5 +79,45 @@ func TestPullThroughEndpoint(t *testing.T) {
 	}
 	if imgs, err := rt.Images(t.Context()); err != nil || len(imgs) != 0 {
 		t.Errorf("%+v, %v", imgs, err)
+	}
+}
+
+// An image that a node has got just before a power cut runs after it.
+func TestImagesSurviveAPowerCut(t *testing.T) {
+	for _, how := range []string{"pulled", "imported"} {
+		t.Run(how, func(t *testing.T) {
+			cfg := testConfig(t)
+			t.Setenv("TMPDIR", cfg.Root) // each server sets its own
+			disk, blobs := needs.NewPoweredDisk(t, 512<<20), runtimetest.Image(t)
+			cfg.Root = disk.Dir
+			rt, err := Open(t.Context(), cfg)
+			if err != nil {
+				t.Fatal(err)
+			}
+			ref := "registry.cluster:5000/team/app@" + runtimetest.Digest(blobs.Manifest)
+			if how == "pulled" {
+				host, _ := runtimetest.Registry(t, blobs, "team/app")
+				_, err = rt.Pull(t.Context(), ref, runtime.PullOptions{Endpoint: host})
+			} else {
+				_, err = rt.Import(t.Context(), bytes.NewReader(runtimetest.OCILayout(t, blobs, "")))
+			}
+			disk.Cut()
+			_ = rt.Close()
+			if err = cmp.Or(err, os.RemoveAll(cfg.Run)); err != nil {
+				t.Fatal(err)
+			}
+			disk.Restart()
+			if rt, err = Open(t.Context(), cfg); err != nil {
+				t.Fatal(err)
+			}
+			defer rt.Close()
+			defer rt.Remove(t.Context(), "c")
+			if err := cmp.Or(rt.Create(t.Context(), runtime.ContainerSpec{ID: "c", Image: ref}), rt.Start(t.Context(), "c")); err != nil {
+				t.Fatal(err)
+			}
+			if exit, err := rt.Wait(t.Context(), "c"); err != nil || exit.Code != 3 {
+				t.Errorf("%+v, %v, want the exit code 3", exit, err)
+			}
+		})
 	}
 }

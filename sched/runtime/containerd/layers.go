@@ -22,6 +22,8 @@ import (
 	"github.com/opencontainers/go-digest"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 	"golang.org/x/sys/unix"
+
+	"appliance/raft/durable"
 )
 
 // layersPlugin is the name of our unpacker of layers.
@@ -77,7 +79,7 @@ func (l layers) Apply(ctx context.Context, desc ocispec.Descriptor, mounts []mou
 		return out, err
 	}
 	if config.SyncFs {
-		if err := syncFs(upper); err != nil {
+		if err := durable.SyncFS(upper); err != nil {
 			return out, err
 		}
 	}
@@ -157,15 +159,6 @@ func hideLower(upper *os.Root, path string) error {
 	}
 	defer dir.Close()
 	return unix.Fsetxattr(int(dir.Fd()), "trusted.overlay.opaque", []byte("y"), 0)
-}
-
-func syncFs(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	return unix.Syncfs(int(f.Fd()))
 }
 
 // counter counts the bytes that are read.

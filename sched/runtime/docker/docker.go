@@ -43,7 +43,8 @@ const (
 type Runtime struct {
 	cfg    Config
 	api    *client.Client
-	memory int64 // the machine's memory, to recognise "no limit"
+	memory int64  // the machine's memory, to recognise "no limit"
+	root   string // the engine's data directory
 
 	ctx    context.Context // of the driver's goroutines
 	cancel context.CancelFunc
@@ -99,7 +100,7 @@ func Open(ctx context.Context, cfg Config) (*Runtime, error) {
 	if err != nil {
 		return nil, errors.Join(runtime.Fail(runtime.ErrUnavailable, err, "Docker engine at %s", api.DaemonHost()), api.Close())
 	}
-	r := &Runtime{cfg: cfg, api: api, memory: info.MemTotal, copies: map[string]*copying{}}
+	r := &Runtime{cfg: cfg, api: api, memory: info.MemTotal, root: info.DockerRootDir, copies: map[string]*copying{}}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	if err := r.resumeLogs(ctx); err != nil {
 		return nil, errors.Join(err, r.Close())

@@ -13,6 +13,7 @@ import (
 	"github.com/containerd/errdefs"
 	"github.com/docker/docker/api/types/image"
 
+	"appliance/raft/durable"
 	"appliance/sched/runtime"
 )
 
@@ -33,8 +34,11 @@ func (r *Runtime) Pull(ctx context.Context, ref string, opts runtime.PullOptions
 	}
 	rc, err := r.api.ImagePull(ctx, name, po)
 	if err == nil {
-		err = readProgress(rc, opts.Progress, nil)
-		rc.Close()
+		unpacked := false
+		err = readProgress(rc, opts.Progress, func(m message) { unpacked = unpacked || m.Status == "Pull complete" })
+		if rc.Close(); unpacked {
+			r.syncLayers()
+		}
 	}
 	if err != nil {
 		return runtime.Image{}, pullError(err, ref)
@@ -44,6 +48,13 @@ func (r *Runtime) Pull(ctx context.Context, ref string, opts runtime.PullOptions
 		return runtime.Image{}, wrap(err, "pull %s", ref)
 	}
 	return img, nil
+}
+
+// syncLayers makes new layers durable. The engine (20.10) does not, and cannot use or repair them after a power cut.
+func (r *Runtime) syncLayers() {
+	if err := durable.SyncFS(r.root); err != nil { // this process may not see that directory
+		r.cfg.Log.Warn("cannot sync the images of the Docker engine", "err", err)
+	}
 }
 
 func pullError(err error, ref string) error {
@@ -64,6 +75,7 @@ func pullError(err error, ref string) error {
 // message is one line of the response to a pull or load.
 type message struct {
 	ID             string `json:"id"`
+	Status         string `json:"status"`
 	Stream         string `json:"stream"`
 	Error          string `json:"error"`
 	ProgressDetail struct {
@@ -121,6 +133,7 @@ func (r *Runtime) Import(ctx context.Context, in io.Reader) ([]runtime.Image, er
 	if err != nil {
 		return nil, runtime.Fail(nil, err, "import image")
 	}
+	r.syncLayers()
 	var out []runtime.Image
 	for _, name := range names {
 		img, err := r.describe(ctx, name)

@@ -16,6 +16,12 @@ import (
 func Dockerd(t testing.TB) (host string) {
 	t.Helper()
 	NeedsRoot(t)
+	return DockerdIn(t, Dir(t))
+}
+
+// DockerdIn is Dockerd with its state in a given directory.
+func DockerdIn(t testing.TB, root string) (host string) {
+	t.Helper()
 	dockerd := needs.Tool(t, "dockerd", "docker.io")
 	run, err := os.MkdirTemp("/run", "d")
 	if err != nil {
@@ -24,7 +30,7 @@ func Dockerd(t testing.TB) (host string) {
 	socket := filepath.Join(run, "docker.sock")
 	host = "unix://" + socket
 	cgroup := "/appliance/" + CgroupPrefix + filepath.Base(run)
-	cmd := exec.Command(dockerd, "--host", host, "--data-root", Dir(t), "--exec-root", filepath.Join(run, "x"),
+	cmd := exec.Command(dockerd, "--host", host, "--data-root", root, "--exec-root", filepath.Join(run, "x"),
 		"--pidfile", filepath.Join(run, "pid"), "--cgroup-parent", cgroup, "--live-restore")
 	Daemon(t, cmd, func() bool { // it listens when it is ready
 		conn, err := net.Dial("unix", socket)
