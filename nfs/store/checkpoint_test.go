@@ -150,6 +150,41 @@ func TestSegmentsShrinkOnAFullDisk(t *testing.T) {
 	}
 }
 
+// A checkpoint that had no space is repeated, also without another write: only that frees the log.
+func TestCheckpointAfterAFullDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := open(t, t.TempDir(), Options{})
+		defer v.Close()
+		full := filepath.Join(v.dir, snapshotName+".tmp")
+		if err := os.Symlink("/dev/full", full); err != nil {
+			t.Fatal(err)
+		}
+		create(t, v, "f")
+		for _, want := range []int{2, 1} {
+			time.Sleep(2 * checkpointEvery)
+			synctest.Wait()
+			if segs, _ := segments(v.dir); len(segs) != want || v.Err() != nil {
+				t.Fatalf("%d segments, want %d; %v", len(segs), want, v.Err())
+			}
+			os.Remove(full)
+		}
+	})
+}
+
+// Once the next segment has a file, nothing is acknowledged in the previous one.
+func TestNextSegmentIsNotDurable(t *testing.T) {
+	v := open(t, filepath.Join(t.TempDir(), "v"), Options{})
+	defer v.Close()
+	create(t, v, "f")
+	v.wal.open = func(path string) (syncFile, error) {
+		defer os.Rename(v.dir, v.dir+".away") // so it cannot be synced
+		return openSegment(path)
+	}
+	if err := v.Checkpoint(); err == nil || v.Err() == nil {
+		t.Errorf("the volume goes on after %v", err)
+	}
+}
+
 // Those who watch a volume get an answer while the disk hangs at the beginning of a checkpoint.
 func TestNextSegmentHangs(t *testing.T) {
 	v := open(t, t.TempDir(), Options{})

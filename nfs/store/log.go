@@ -129,7 +129,11 @@ func (w *wal) startSegment(first uint64) (syncFile, error) {
 	if err != nil {
 		return nil, err
 	}
-	return f, durable.SyncDir(w.dir)
+	if err := durable.SyncDir(w.dir); err != nil { // the previous segment cannot go on: a replay may end it where this one begins
+		w.fail(fmt.Errorf("%w: begin a log segment: %w", ErrFailed, err))
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
 }
 
 // append assigns r its LSN and queues it. The caller serializes append and Table.Apply.

@@ -46,14 +46,14 @@ func segments(dir string) ([]segment, error) {
 }
 
 // replay calls apply for every record after lsn, in order. An incomplete record at the end, from
-// the last write before a crash, is cut off. Damage anywhere else is an error, because the records
-// after it were acknowledged.
+// the last write before a crash, is cut off. Damage in an earlier segment or before the tail is an error,
+// because the records after it were acknowledged.
 func replay(dir string, lsn uint64, apply func(*Record) error) (last uint64, err error) {
 	segs, err := segments(dir)
 	if err != nil {
 		return 0, err
 	}
-	last = lsn
+	last, tail := lsn, readTail(dir)
 	for i, s := range segs {
 		if s.last <= lsn {
 			continue // completely contained in the snapshot
@@ -71,6 +71,9 @@ func replay(dir string, lsn uint64, apply func(*Record) error) (last uint64, err
 			last = r.LSN
 			return apply(r)
 		})
+		if errors.Is(err, errTorn) && i+1 == len(segs) && last < tail {
+			break
+		}
 		if errors.Is(err, errTorn) && (i+1 == len(segs) || s.last == last) {
 			err = truncate(s.path, end)
 		}
@@ -78,11 +81,15 @@ func replay(dir string, lsn uint64, apply func(*Record) error) (last uint64, err
 			return 0, fmt.Errorf("log segment %s at byte %d: %w", s.path, end, err)
 		}
 	}
+	if last < tail {
+		return 0, fmt.Errorf("the log is damaged after record %d of at least %d: restore the volume from a replica or a backup, "+
+			"or remove %s to continue with only a part of the later changes", last, tail, filepath.Join(dir, tailName))
+	}
 	return last, nil
 }
 
-// CheckLog returns an error if Open would cut records off the log of a closed volume, because one is not valid.
-// Either that is damaged, or a power cut has interrupted its write: only another copy can tell.
+// CheckLog returns an error if the log of a closed volume ends at a record that is not valid. After the tail, Open cuts
+// that off: only another copy can tell whether it is damaged, or a power cut has interrupted its write.
 func CheckLog(dir string) error {
 	segs, err := segments(dir)
 	if err != nil || len(segs) == 0 {

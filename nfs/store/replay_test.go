@@ -8,7 +8,10 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"appliance/nfs/proto"
 	seeded "appliance/raft/replay"
@@ -186,4 +189,55 @@ func TestCheckLog(t *testing.T) {
 	if err := os.WriteFile(segs[0].path, log, 0o600); err != nil || CheckLog(v.dir) == nil {
 		t.Errorf("a lost block before the last record is not found: %v", err)
 	}
+}
+
+// A volume does not open without records that were durable, however they got lost, until the operator accepts that.
+func TestDamagedEndIsRefused(t *testing.T) {
+	stops := map[string]func(*Volume){
+		"crash":        func(v *Volume) { time.Sleep(2 * checkpointPoll); crash(v) },
+		"hurried stop": func(v *Volume) { v.CloseWithin(0) },
+	}
+	for damage, do := range map[string]func(path string, log []byte) error{
+		"flipped": func(p string, log []byte) error {
+			return os.WriteFile(p, bytes.Replace(log, []byte("data"), []byte("Data"), 1), 0o600)
+		},
+		"zeroed":  func(p string, log []byte) error { return os.WriteFile(p, make([]byte, len(log)), 0o600) },
+		"emptied": func(p string, _ []byte) error { return os.Truncate(p, 0) },
+		"removed": func(p string, _ []byte) error { return os.Remove(p) },
+	} {
+		for how, stop := range stops {
+			synctest.Test(t, func(t *testing.T) {
+				v := open(t, t.TempDir(), Options{})
+				put(t, v, create(t, v, "f"), 0, []byte("data"))
+				stop(v)
+				path, tail := segmentPath(v.dir, 1), filepath.Join(v.dir, tailName)
+				log, _ := os.ReadFile(path)
+				if err := do(path, log); err != nil {
+					t.Fatal(err)
+				}
+				damaged, _ := os.ReadFile(path)
+				again, err := Open(v.dir, Options{})
+				if err == nil {
+					again.Close()
+					t.Fatalf("%s after a %s: it opens", damage, how)
+				}
+				if left, _ := os.ReadFile(path); !bytes.Equal(left, damaged) || !strings.Contains(err.Error(), "remove "+tail) {
+					t.Errorf("%s after a %s: %d of %d bytes are left: %v", damage, how, len(left), len(damaged), err)
+				}
+				os.Remove(tail)
+				open(t, v.dir, Options{}).Close()
+			})
+		}
+	}
+}
+
+func TestDamagedTailIsIgnored(t *testing.T) {
+	v := open(t, t.TempDir(), Options{})
+	create(t, v, "f")
+	for at := range int64(frameHead + lsnSize) {
+		v.CloseWithin(0)
+		flip(t, filepath.Join(v.dir, tailName), at)
+		v = open(t, v.dir, Options{})
+	}
+	v.Close()
 }

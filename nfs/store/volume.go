@@ -34,7 +34,8 @@ const (
 	// checkpointEvery is the maximum time between a write and the next checkpoint, which stores its
 	// checksum.
 	checkpointEvery = 5 * time.Minute
-	maxFileSize     = 1 << 42 // below the limit of ext4 with 4 KiB blocks
+	checkpointRetry = 30 * time.Second // after one that had no space
+	maxFileSize     = 1 << 42          // below the limit of ext4 with 4 KiB blocks
 )
 
 // Options of a volume. The zero value is usable except for Now.
@@ -66,6 +67,7 @@ type Volume struct {
 	holds holds
 	old   oldLog
 	began Position // of the present epoch
+	tail  uint64   // what writeTail has written last
 
 	checkpointing sync.Mutex    // held during one; locked before all others
 	replayed      atomic.Int64  // about the bytes of log from before Open, until the first checkpoint
@@ -201,6 +203,7 @@ func (v *Volume) close(ctx context.Context) error {
 		}
 	}
 	err = errors.Join(err, v.wal.close())
+	v.writeTail()
 	v.files.close()
 	unlockDir(v.lock)
 	return err
@@ -232,7 +235,7 @@ func (v *Volume) background(ctx context.Context) {
 	}
 	tick := time.NewTicker(checkpointPoll)
 	defer tick.Stop()
-	last := time.Now()
+	last, full := time.Now(), false
 	for {
 		select {
 		case <-ctx.Done():
@@ -240,15 +243,16 @@ func (v *Volume) background(ctx context.Context) {
 		case <-tick.C:
 		case <-v.wal.long:
 		}
+		v.writeTail()
 		v.emptyTrash(ctx)
 		v.catchUp(v.files.behind)
 		if err := v.dropOldLog(); err != nil {
 			v.o.Log.Warn("volume: cannot delete log segments", "dir", v.dir, "err", err)
 		}
-		if v.checkpointDue(time.Since(last)) && v.wal.failure() == nil {
+		if since := time.Since(last); (v.checkpointDue(since) || full && since > checkpointRetry) && v.wal.failure() == nil {
 			last = time.Now()
 			err := v.checkpoint(ctx)
-			if errors.Is(err, syscall.ENOSPC) { // the log is complete; the next checkpoint may succeed
+			if full = errors.Is(err, syscall.ENOSPC); full { // the log is complete; the next checkpoint may succeed
 				v.o.Log.Warn("volume: no space for a checkpoint", "dir", v.dir)
 			} else if err != nil && !errors.Is(err, context.Canceled) {
 				v.fail(fmt.Errorf("checkpoint: %w", err))

@@ -1,10 +1,12 @@
 package volumes
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/url"
@@ -212,7 +214,8 @@ func (v *Service) position(ctx context.Context, snap *state.Snapshot, node strin
 		return at, errReplaced
 	}
 	if resp.StatusCode != http.StatusOK {
-		return at, fmt.Errorf("it answers %s", resp.Status)
+		why, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<10)) // or only the status is known
+		return at, fmt.Errorf("it answers %s: %s", resp.Status, bytes.TrimSpace(why))
 	}
 	return at, json.NewDecoder(http.MaxBytesReader(nil, resp.Body, 1<<10)).Decode(&at)
 }
