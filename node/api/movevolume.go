@@ -1,12 +1,14 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
 
 	"appliance/raft/command"
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 	"appliance/raft/state"
 )
 
@@ -48,7 +50,10 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 	defer cancel()
 	for n := range state.Masters(snap) { // also one that had a copy earlier, or under another id
 		if in.Risk != "" && n.Name == in.To && !slices.Contains(v.InSync, n.ID) && n.ID != v.Primary {
-			return VolumeMoved{Volume: name, Node: in.To}, s.forceMove(ctx, v, n.ID, in.To)
+			if err := s.forceMove(ctx, v, n.ID, in.To); err != nil {
+				return nil, err
+			}
+			return s.awaitServed(ctx, name, n.ID)
 		}
 	}
 	to, err := s.moveTarget(snap, v, in.To)
@@ -65,7 +70,7 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 		v = state.Volumes.Get(snap, name)
 		switch {
 		case v != nil && v.Primary == to:
-			return VolumeMoved{Volume: name, Node: nodeName(snap, to)}, nil
+			return s.awaitServed(ctx, name, to)
 		case v == nil || v.Next != to:
 			return nil, model.Errorf(model.CodeConflict, "volume %s did not move", name).Because("%s does not answer, or its copy is not complete any more", nodeName(snap, to)).Try("see where complete copies are: appliance volumes")
 		}
@@ -74,6 +79,28 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 				Try("see where it is: appliance volumes")
 		}
 	}
+}
+
+// awaitServed returns when the master that has got a volume has opened it.
+func (s *Server) awaitServed(ctx context.Context, name, to string) (VolumeMoved, error) {
+	const askEvery = 100 * time.Millisecond
+	moved, why := VolumeMoved{Volume: name, Node: nodeName(s.Store.Snapshot(), to)}, "it has not reported that in "+moveTime.String()
+	for ctx.Err() == nil {
+		all := s.Volumes.Status(ctx)
+		v := state.Volumes.Get(s.Store.Snapshot(), name)
+		if v == nil || v.Primary != to {
+			why = "the volume has moved again, or was removed"
+			break
+		}
+		status, known := all[v.Identity()]
+		if known && status.Failed == "" {
+			return moved, nil
+		}
+		why = cmp.Or(status.Failed, why)
+		_ = sleep.For(ctx, askEvery)
+	}
+	return moved, model.Errorf(model.CodeUnavailable, "%s has got volume %s, but does not serve it", moved.Node, name).Because("%s", why).
+		Try("see where it is and why: appliance volumes, appliance doctor")
 }
 
 // forceMove has a master serve a volume with a copy that is not complete. The other copies are replaced by it.
@@ -97,6 +124,7 @@ func (s *Server) forceMove(ctx context.Context, v *model.Volume, to, name string
 	if err != nil {
 		return err
 	}
+	_ = s.Store.WaitIndex(ctx, res.Index) // if this times out, so does the next wait
 	return res.Refusal()
 }
 

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"appliance/node/api"
 	"appliance/raft/command"
@@ -30,6 +32,52 @@ func (reported) HasCopy(_ context.Context, _ *model.Volume, node string) error {
 	return nil
 }
 
+// byPrimary reports for the volume "data" what its present primary says. Masters without an entry say nothing.
+type byPrimary struct {
+	reported
+	h      *fixture
+	failed map[string]string
+}
+
+func (p byPrimary) Status(context.Context) map[string]model.VolumeStatus {
+	if why, ok := p.failed[state.Volumes.Get(p.h.Store.Snapshot(), "data").Primary]; ok {
+		return map[string]model.VolumeStatus{"data": {Failed: why}}
+	}
+	return nil
+}
+
+// Whoever has moved a volume may switch the previous master off.
+func TestMoveVolumeEndsWhenItIsServed(t *testing.T) {
+	for _, c := range []struct {
+		failed map[string]string
+		way    []string // of the volume
+		want   string
+	}{
+		{map[string]string{"id-mm2": ""}, []string{"id-mm2"}, "node:mm2"},
+		{map[string]string{"id-mm2": "no disk"}, []string{"id-mm2"}, "no disk"},
+		{nil, []string{"id-mm2"}, "has not reported"},
+		{map[string]string{"id-mm1": ""}, []string{"id-mm2", "id-mm1"}, "moved again"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newFixture(t)
+			h.Node("mm2", "192.0.2.2", model.RoleMaster)
+			raiseLevel(h)
+			both := []string{"id-mm1", "id-mm2"}
+			h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: both, Members: both}})
+			h.server.Cluster, h.server.Volumes = without{cluster: cluster{h}}, byPrimary{h: h, failed: c.failed}
+			for i, to := range c.way {
+				defer time.AfterFunc(time.Duration(1+i)*time.Second, func() {
+					h.Must(&command.MoveVolume{Name: "data", Epoch: state.Volumes.Get(h.Store.Snapshot(), "data").Epoch, Primary: to, InSync: both, Members: both})
+				}).Stop()
+			}
+			var answer map[string]any
+			if h.call(t, http.MethodPost, "/volumes/move", `{"name": "data", "to": "mm2"}`, &answer); !strings.Contains(fmt.Sprint(answer), c.want) {
+				t.Errorf("%v, want %q", answer, c.want)
+			}
+		})
+	}
+}
+
 // An older copy is used only on request, and never in the place of a volume that works.
 func TestMoveVolumeToAnOlderCopy(t *testing.T) {
 	h := newFixture(t)
@@ -50,7 +98,7 @@ func TestMoveVolumeToAnOlderCopy(t *testing.T) {
 		{"its data is gone", "yes", http.StatusBadRequest},
 		{"its data is gone", api.RiskLoseWrites, http.StatusOK},
 	} {
-		h.server.Volumes = reported{status: map[string]model.VolumeStatus{"data": {Failed: c.failed}}}
+		h.server.Volumes = byPrimary{h: h, failed: map[string]string{"id-mm1": c.failed, "id-mm2": ""}}
 		if resp := h.call(t, http.MethodPost, "/volumes/move", `{"name": "data", "to": "mm2", "acceptRisk": "`+c.risk+`"}`, nil); resp.StatusCode != c.want {
 			t.Errorf("%+v: %d", c, resp.StatusCode)
 		}
