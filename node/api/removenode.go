@@ -58,14 +58,16 @@ func (s *Server) mayRemove(ctx context.Context, n *model.Node, risk string) erro
 	return nil
 }
 
-// onlyOn returns the volumes whose latest data only a node that is down has. If it is still the primary, the other
-// masters are asked: nobody has recorded it if they have lost their copies since.
+// onlyOn returns the volumes whose latest data only a node that is down has. If it is still the primary, or that
+// cannot serve the volume, the other masters are asked: nobody has recorded it if they have lost their copies since.
 func (s *Server) onlyOn(ctx context.Context, node string) []string {
 	snap := s.Store.Snapshot()
 	only := state.OnlyCopies(snap, node, func(string) bool { return true })
+	status := sync.OnceValue(func() map[string]model.VolumeStatus { return s.Volumes.Status(ctx) })
 	for v := range state.Volumes.All(snap) {
+		unserved := v.Primary == node || slices.Contains(v.InSync, node) && status()[v.Identity()].Failed != ""
 		has := func(id string) bool { return id != node && s.Cluster.Alive(id) && s.Volumes.HasCopy(ctx, v, id) == nil }
-		if v.Primary == node && !slices.Contains(only, v.Name) && !slices.ContainsFunc(v.InSync, has) {
+		if unserved && !slices.Contains(only, v.Name) && !slices.ContainsFunc(v.InSync, has) {
 			only = append(only, v.Name)
 		}
 	}

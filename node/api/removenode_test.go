@@ -48,6 +48,8 @@ func TestRemoveNode(t *testing.T) {
 		}},
 		{name: "a primary whose copy is gone", node: "ms2", prepare: copyOn("id-mm3"), status: 403, says: "volume data"},
 		{name: "a primary whose copy is gone, risk accepted", node: "ms2", prepare: copyOn("id-mm3"), risk: "?accept-risk=" + api.RiskLoseLocalData, status: 200},
+		{name: "a copy of a volume that is served", node: "ms2", prepare: copyOf(""), status: 200},
+		{name: "a copy whose primary has lost its data", node: "ms2", prepare: copyOf("its data is gone"), status: 403, says: "volume data"},
 		{name: "a primary whose copy can take over", node: "ms2", prepare: copyOn("id-mm2"), status: 200},
 		{name: "the only copy, risk accepted", node: "ms2", prepare: onlyCopy, risk: "?accept-risk=" + api.RiskLoseLocalData, status: 200},
 		{name: "the only copy, with another risk accepted", node: "ms2", prepare: onlyCopy, risk: "?accept-risk=yes", status: 403, says: "volume data"},
@@ -57,7 +59,7 @@ func TestRemoveNode(t *testing.T) {
 			h := newFixture(t)
 			h.Node("mm2", "192.0.2.2", model.RoleMaster)
 			h.Node("mm3", "192.0.2.3", model.RoleMaster)
-			h.server.Cluster = electorate{cluster{h}, tc.away}
+			h.server.Cluster, h.server.Volumes = electorate{cluster{h}, tc.away}, reported{}
 			if tc.prepare != nil {
 				tc.prepare(h)
 			}
@@ -82,8 +84,16 @@ func onlyCopy(h *fixture) {
 // copyOn is onlyCopy with a master that the state calls complete. Only mm2 really has data.
 func copyOn(id string) func(*fixture) {
 	return func(h *fixture) {
-		h.server.Volumes = reported{}
 		h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-ms2", InSync: []string{"id-ms2", id}}})
+		down(h, "ms2")
+	}
+}
+
+// copyOf gives the node that is down a complete copy of a volume whose primary reports this.
+func copyOf(failed string) func(*fixture) {
+	return func(h *fixture) {
+		h.server.Volumes = reported{status: map[string]model.VolumeStatus{"data": {Failed: failed}}}
+		h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm3", InSync: []string{"id-ms2", "id-mm3"}}})
 		down(h, "ms2")
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -214,7 +215,7 @@ func (a *Admission) join(ctx context.Context, req joinRequest) (joinAnswer, erro
 func (a *Admission) replaceFormer(ctx context.Context, snap *state.Snapshot, n model.Node, now time.Time) error {
 	for old := range state.Nodes.By(snap, "name", n.Name) {
 		same := model.SameAddr(old.Addr, n.Addr)
-		if only := state.OnlyCopies(snap, old.ID, func(string) bool { return true }); !same && old.Status == model.NodeDown && len(only) > 0 {
+		if only := waitingFor(snap, old.ID); !same && old.Status == model.NodeDown && len(only) > 0 {
 			return model.Errorf(model.CodeConflict, "only the former node %s at %s has the latest data of volume %s", old.Name, old.Addr, strings.Join(only, ", ")).
 				Because("a replaced node cannot come back with its data").
 				Try("choose another --name; or, if it is lost for ever, first: appliance nodes rm %s --accept-risk=lose-local-data", old.Name)
@@ -228,4 +229,16 @@ func (a *Admission) replaceFormer(ctx context.Context, snap *state.Snapshot, n m
 		}
 	}
 	return nil
+}
+
+// waitingFor returns the volumes that need a node which is down: it has their only complete copy, or no other has taken over.
+// Without a primary, nobody records that a copy is lost.
+func waitingFor(snap *state.Snapshot, node string) []string {
+	names := state.OnlyCopies(snap, node, func(string) bool { return true })
+	for v := range state.Volumes.All(snap) {
+		if v.Primary == node && !slices.Contains(names, v.Name) {
+			names = append(names, v.Name)
+		}
+	}
+	return names
 }

@@ -237,17 +237,18 @@ func TestAdmissionOfAWipedMachine(t *testing.T) {
 func TestAdmissionKeepsOnlyCopies(t *testing.T) {
 	for _, c := range []struct {
 		name, addr string
-		inSync     []string
+		inSync     []string // the primary first
 		refused    bool
 	}{
 		{"another machine", "192.0.2.12", []string{"old"}, true},
-		{"another machine, and another copy", "192.0.2.12", []string{"old", "id-mm1"}, false},
+		{"another machine, and another copy", "192.0.2.12", []string{"id-mm1", "old"}, false},
+		{"another machine, and a copy that has not taken over", "192.0.2.12", []string{"old", "id-mm1"}, true},
 		{"the same machine without its data", "192.0.2.11", []string{"old"}, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			a, cluster, tokens := gate(t)
 			cluster.Must(&command.RegisterNode{Node: model.Node{ID: "old", Name: "mm2", Role: model.RoleMaster, Addr: "192.0.2.11", Status: model.NodeDown}},
-				&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "old", InSync: c.inSync}})
+				&command.PutVolume{Volume: model.Volume{Name: "data", Primary: c.inSync[0], InSync: c.inSync}})
 			_, err := a.join(t.Context(), asking(t, tokens["master"], "mm2", c.addr, model.RoleMaster))
 			if kept := state.Nodes.Get(cluster.Store.Snapshot(), "old") != nil; (err != nil) != c.refused || kept != c.refused {
 				t.Errorf("the former node is kept: %v; %v", kept, err)
