@@ -17,6 +17,7 @@ import (
 	"appliance/node/api"
 	"appliance/node/handover"
 	"appliance/node/ingress"
+	"appliance/raft/durable"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
 	"appliance/raft/trim"
@@ -70,6 +71,9 @@ func prepare(w http.ResponseWriter, binary string) (*replacement, error) {
 	file, err := install(binary)
 	if err != nil {
 		return nil, err
+	}
+	if err := durable.SyncFS(file.path); err != nil { // also if somebody else has put it there
+		return nil, errors.Join(fmt.Errorf("install the new binary: %w", err), file.undo())
 	}
 	next, err := handover.Start(file.path)
 	if err != nil {
@@ -149,7 +153,7 @@ func (i installed) undo() error {
 	if i.previous == "" {
 		return nil
 	}
-	return os.Rename(i.previous, i.path)
+	return errors.Join(os.Rename(i.previous, i.path), durable.SyncDir(filepath.Dir(i.path)))
 }
 
 func (i installed) keep() {

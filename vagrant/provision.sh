@@ -33,6 +33,7 @@ install_binary() {
 	cmp -s "$SHARED/bin/appliance" "$APPLIANCE" && return
 	mkdir -p "$(dirname "$APPLIANCE")"
 	install -m 755 "$SHARED/bin/appliance" "$APPLIANCE.new"
+	sync "$APPLIANCE.new"
 	mv "$APPLIANCE.new" "$APPLIANCE" # a running node keeps its old file
 	say "installed $APPLIANCE"
 	if systemctl is-active --quiet appliance; then

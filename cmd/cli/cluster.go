@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -20,6 +19,7 @@ import (
 	"appliance/node/config"
 	"appliance/node/trust"
 	"appliance/node/virtualip"
+	"appliance/raft/durable"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
 
@@ -286,7 +286,7 @@ Without arguments it runs the node in the foreground, as the service does.`,
 			if len(args) > 0 {
 				return a.runOnce(cmd.Context(), args, once)
 			}
-			if err := renewUnit(); err != nil {
+			if err := renewUnit(cmd.Context()); err != nil {
 				fmt.Fprintln(a.errOut, "note: the unit of this service is of an earlier version:", err)
 			}
 			return a.node.Start(cmd.Context(), data, config.DefaultRun, a.version, logLevel)
@@ -323,7 +323,7 @@ func (a *app) leaveCmd() *cobra.Command {
 			if err := a.node.Leave(config.DefaultData, config.DefaultRun); err != nil {
 				return err
 			}
-			return a.leaveSchedule()
+			return a.leaveSchedule(cmd.Context())
 		},
 	}
 	cmd.Flags().StringVar(&risk, "accept-risk", "", "lose-local-data or lose-volumes")
@@ -408,13 +408,14 @@ func (a *app) startService(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(unitFile, fmt.Appendf(nil, unit, self), 0o644); err != nil {
+	if err := durable.SyncFS(self); err != nil { // it may have been installed a moment ago
 		return err
 	}
-	for _, args := range [][]string{{"daemon-reload"}, {"enable", "--now", "appliance"}} {
-		if out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput(); err != nil {
-			return fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, out)
-		}
+	if err := writeUnit(unitFile, fmt.Appendf(nil, unit, self)); err != nil {
+		return err
+	}
+	if err := systemctl(ctx, []string{"daemon-reload"}, []string{"enable", "--now", "appliance"}); err != nil {
+		return err
 	}
 	return a.awaitNode(ctx)
 }
@@ -446,8 +447,8 @@ func (a *app) stopService(ctx context.Context) error {
 	if !hasSystemd() {
 		return nil
 	}
-	if out, err := exec.CommandContext(ctx, "systemctl", "disable", "--now", "appliance").CombinedOutput(); err != nil {
-		return fmt.Errorf("systemctl disable --now appliance: %w: %s", err, out)
+	if err := systemctl(ctx, []string{"disable", "--now", "appliance"}); err != nil {
+		return err
 	}
 	return os.Remove(unitFile)
 }

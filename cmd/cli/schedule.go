@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -14,6 +15,7 @@ import (
 
 	"appliance/cmd/cli/ui"
 	"appliance/node/api"
+	"appliance/raft/durable"
 	"appliance/raft/model"
 
 	"github.com/spf13/cobra"
@@ -102,7 +104,7 @@ lost or leaves, run the command on another.`,
 		if err != nil {
 			return err
 		}
-		if err := writeSchedule(req, at); err != nil {
+		if err := writeSchedule(cmd.Context(), req, at); err != nil {
 			return err
 		}
 		if _, err := a.expectBackups(cmd, every); err != nil {
@@ -147,7 +149,7 @@ func checkSchedule(where, at string, keep int) (every time.Duration, err error) 
 	return every, nil
 }
 
-func writeSchedule(req api.BackupRequest, at string) error {
+func writeSchedule(ctx context.Context, req api.BackupRequest, at string) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -155,30 +157,21 @@ func writeSchedule(req api.BackupRequest, at string) error {
 	if err := os.MkdirAll(filepath.Dir(backupSecret), 0o755); err != nil {
 		return err
 	}
-	for _, f := range []struct {
-		path, text string
-		mode       fs.FileMode
-	}{
-		{backupSecret, req.Password + "\n", 0o600},
-		{backupEnv, s3File(req.S3), 0o600},
-		{unitPath(".service"), backupServiceUnit(self, req.Repository, req.Keep), 0o644},
-		{unitPath(".timer"), fmt.Sprintf(backupTimer, at), 0o644},
-	} {
-		if err := os.WriteFile(f.path+".new", []byte(f.text), f.mode); err != nil {
-			return err
-		}
-		if err := os.Rename(f.path+".new", f.path); err != nil {
-			return err
-		}
+	if err := errors.Join(durable.Write(backupSecret, []byte(req.Password+"\n")), durable.Write(backupEnv, []byte(s3File(req.S3)))); err != nil {
+		return err
 	}
-	return systemctl([]string{"daemon-reload"}, []string{"enable", "--now", backupUnit + ".timer"}, []string{"restart", backupUnit + ".timer"})
+	if err := errors.Join(writeUnit(unitPath(".service"), []byte(backupServiceUnit(self, req.Repository, req.Keep))),
+		writeUnit(unitPath(".timer"), fmt.Appendf(nil, backupTimer, at))); err != nil {
+		return err
+	}
+	return systemctl(ctx, []string{"daemon-reload"}, []string{"enable", "--now", backupUnit + ".timer"}, []string{"restart", backupUnit + ".timer"})
 }
 
 func backupServiceUnit(self, where string, keep int) string {
 	return fmt.Sprintf(backupService, self, keep, backupSecret, backupEnv, where)
 }
 
-func unitPath(kind string) string { return "/etc/systemd/system/" + backupUnit + kind }
+func unitPath(kind string) string { return unitDir + "/" + backupUnit + kind }
 
 // expectBackups tells the doctor the longest time between two backups, and returns what it has expected before.
 func (a *app) expectBackups(cmd *cobra.Command, every time.Duration) (time.Duration, error) {
@@ -198,7 +191,7 @@ func (a *app) endSchedule(cmd *cobra.Command) error {
 	here := hasTimer()
 	done := "the doctor expects no more scheduled backups; if another master has the timer, run this there, too"
 	if here {
-		if err := removeTimer(backupSecret, backupEnv); err != nil {
+		if err := removeTimer(cmd.Context(), backupSecret, backupEnv); err != nil {
 			return err
 		}
 		done = "no more backups are made; those that exist stay"
@@ -215,12 +208,12 @@ func (a *app) endSchedule(cmd *cobra.Command) error {
 
 // leaveSchedule ends the backups of a machine that has left. Its password stays: it may be the only key to all that is left
 // of the cluster. The doctor still expects backups.
-func (a *app) leaveSchedule() error {
+func (a *app) leaveSchedule(ctx context.Context) error {
 	if !hasTimer() {
 		return nil
 	}
 	fmt.Fprintf(a.errOut, "note: this machine makes no more backups; run appliance backup schedule on another master. If you have their password and credentials elsewhere, delete %s and %s\n", backupSecret, backupEnv)
-	return removeTimer()
+	return removeTimer(ctx)
 }
 
 func hasTimer() bool {
@@ -229,8 +222,8 @@ func hasTimer() bool {
 }
 
 // removeTimer removes the units, and more files.
-func removeTimer(more ...string) error {
-	if err := systemctl([]string{"disable", "--now", backupUnit + ".timer"}); err != nil && hasSystemd() {
+func removeTimer(ctx context.Context, more ...string) error {
+	if err := systemctl(ctx, []string{"disable", "--now", backupUnit + ".timer"}); err != nil && hasSystemd() {
 		return err
 	}
 	var err error
@@ -240,14 +233,5 @@ func removeTimer(more ...string) error {
 	if err != nil || !hasSystemd() {
 		return err
 	}
-	return systemctl([]string{"daemon-reload"})
-}
-
-func systemctl(calls ...[]string) error {
-	for _, args := range calls {
-		if out, err := exec.Command("systemctl", args...).CombinedOutput(); err != nil {
-			return model.Errorf(model.CodeUnavailable, "systemctl %s has failed", strings.Join(args, " ")).Because("%v: %s", err, strings.TrimSpace(string(out)))
-		}
-	}
-	return nil
+	return systemctl(ctx, []string{"daemon-reload"})
 }

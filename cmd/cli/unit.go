@@ -2,11 +2,16 @@ package cli
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
 	"regexp"
 	"strconv"
+	"strings"
+
+	"appliance/raft/durable"
+	"appliance/raft/model"
 )
 
 // unit is the systemd service. KillMode=process keeps the containers running when
@@ -33,11 +38,32 @@ RuntimeDirectoryPreserve=yes
 WantedBy=multi-user.target
 `
 
-const unitFile = "/etc/systemd/system/appliance.service"
+const (
+	unitDir  = "/etc/systemd/system"
+	unitFile = unitDir + "/appliance.service"
+)
+
+// writeUnit replaces a unit's file atomically. systemd takes one that a power cut has left empty as masked.
+func writeUnit(path string, text []byte) error {
+	if err := durable.Write(path, text); err != nil {
+		return err
+	}
+	return os.Chmod(path, 0o644)
+}
+
+// systemctl runs that program with each list of arguments, and then makes its changes durable, which it does not do itself.
+func systemctl(ctx context.Context, calls ...[]string) error {
+	for _, args := range calls {
+		if out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput(); err != nil {
+			return model.Errorf(model.CodeUnavailable, "systemctl %s has failed", strings.Join(args, " ")).Because("%v: %s", err, bytes.TrimSpace(out))
+		}
+	}
+	return durable.SyncFS(unitDir)
+}
 
 // renewUnit replaces the unit of an earlier version, if nobody has changed it, so that the
 // next upgrade can use what is new in it. This process is of the service then.
-func renewUnit() error {
+func renewUnit(ctx context.Context) error {
 	self, err := os.Executable()
 	if err != nil || os.Getenv("NOTIFY_SOCKET") != "" || os.Getenv("SYSTEMD_EXEC_PID") != strconv.Itoa(os.Getpid()) {
 		return err
@@ -47,11 +73,11 @@ func renewUnit() error {
 	if there, err := os.ReadFile(unitFile); err != nil || !bytes.Equal(there, old) {
 		return nil // somebody has one of their own
 	}
-	if err := os.WriteFile(unitFile, now, 0o644); err != nil {
+	if err := writeUnit(unitFile, now); err != nil {
 		return err
 	}
-	if out, err := exec.Command("systemctl", "daemon-reload").CombinedOutput(); err != nil {
-		return fmt.Errorf("systemctl daemon-reload: %w: %s", err, out)
+	if err := systemctl(ctx, []string{"daemon-reload"}); err != nil {
+		return err
 	}
 	return os.Setenv("NOTIFY_SOCKET", "/run/systemd/notify")
 }

@@ -84,14 +84,28 @@ func (t *test) firstMaster(ctx context.Context, g *guest) error {
 	if err := t.externalServer(ctx, g); err != nil {
 		return err
 	}
-	for _, step := range []struct{ command, what string }{
+	if err := t.steps(ctx, g, []step{
 		{"systemctl is-enabled appliance && systemctl show -p Delegate --value appliance | grep yes && appliance kv put before backup", "the unit is enabled and has its own control groups"},
 		{"echo secret123 >/root/password && mkdir /var/backup && appliance backup schedule /var/backup --at hourly --keep 3 --password-file /root/password", "appliance backup schedule has made the first backup"},
+	}); err != nil {
+		return err
+	}
+	if err := t.powerCut(ctx, g); err != nil {
+		return err
+	}
+	return t.steps(ctx, g, []step{
 		{"systemctl is-active appliance-backup.timer && systemctl list-timers --no-pager appliance-backup.timer | grep appliance-backup.service", "its timer is active"},
 		{"systemctl start appliance-backup.service && appliance backup list /var/backup --password-file /root/password --json | grep -c '\"id\"' | grep -x 2", "its service has made the second backup"},
 		{"appliance backup schedule --off && ! systemctl cat appliance-backup.timer 2>/dev/null", "and is gone after --off"},
 		{"appliance backup schedule /var/backup --password-file /root/password && appliance leave --accept-risk=lose-local-data && ! systemctl is-active appliance appliance-backup.timer", "the machine has left"},
-	} {
+	})
+}
+
+// step is a shell command, and what its success shows.
+type step struct{ command, what string }
+
+func (t *test) steps(ctx context.Context, g *guest, steps []step) error {
+	for _, step := range steps {
 		if _, err := g.run(ctx, step.command); err != nil {
 			return fmt.Errorf("%s: not so: %s: %w", g.name, step.what, err)
 		}
@@ -279,26 +293,34 @@ func (t *test) loseMaster(ctx context.Context) (string, error) {
 
 // reboot shuts the machine down while it uses a volume, and starts it again.
 func (t *test) reboot(ctx context.Context, g *guest) error {
+	return t.restart(ctx, g, step{"systemctl reboot", "shut down with a volume in use"},
+		step{"grep -q ' nfs4 ' /proc/mounts && appliance ps | grep -q vm1.*ready", "runs Notejam again"})
+}
+
+// powerCut resets the machine of firstMaster, which loses what was not synced.
+func (t *test) powerCut(ctx context.Context, g *guest) error {
+	return t.restart(ctx, g, step{"sync /root/password; (sleep 1; echo b >/proc/sysrq-trigger) >/dev/null 2>&1 </dev/null &", "lost power"},
+		step{"appliance kv get before | grep backup && appliance kv put after cut", "has its cluster again"})
+}
+
+// restart ends a machine with one step, starts it, and waits until another one succeeds.
+func (t *test) restart(ctx context.Context, g *guest, end, back step) error {
 	began := time.Now()
-	_, _ = g.run(ctx, "systemctl reboot") // the connection may break
+	_, _ = g.run(ctx, end.command) // the connection may break
 	select {
 	case <-g.ended:
 	case <-time.After(5 * time.Minute):
 		return fmt.Errorf("%s does not shut down: see %s", g.name, g.t.file(g.name+".log"))
 	}
-	t.say("%s: shut down in %.0f s with a volume in use", g.name, time.Since(began).Seconds())
+	t.say("%s: %s, in %.0f s", g.name, end.what, time.Since(began).Seconds())
 	if err := g.start(); err != nil {
 		return err
 	}
 	if err := g.awaitBoot(ctx); err != nil {
 		return err
 	}
-	if err := eventually(ctx, 5*time.Minute, func() error {
-		_, err := g.run(ctx, "grep -q ' nfs4 ' /proc/mounts && appliance ps | grep -q vm1.*ready")
-		return err
-	}); err != nil {
+	if err := eventually(ctx, 5*time.Minute, func() error { return t.steps(ctx, g, []step{back}) }); err != nil {
 		return fmt.Errorf("after the reboot: %w", err)
 	}
-	t.say("%s: runs Notejam again", g.name)
 	return nil
 }
