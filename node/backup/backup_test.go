@@ -623,6 +623,25 @@ func TestBackupIsNamedIfOldOnesCannotBeDeleted(t *testing.T) {
 	}
 }
 
+func TestLockIsDescribed(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	m := newMaster(t, "m")
+	m.create(t, at, 0)
+	other, err := at.open(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	host, _ := os.Hostname()
+	for exclusive, purpose := range map[bool]string{false: "make", true: "delete"} {
+		err := other.Locked(t.Context(), exclusive, func(ctx context.Context) error { _, err := m.Create(ctx, at, 1, quiet); return err })
+		for _, want := range []string{fmt.Sprintf("process %d on %s, to %s", os.Getpid(), host, purpose), "expires in", "restic unlock"} {
+			if !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("%q is not in: %v", want, err)
+			}
+		}
+	}
+}
+
 // listed returns the ids of the backups in a repository.
 func (m *master) listed(t *testing.T, at Place) (ids []string) {
 	t.Helper()

@@ -93,12 +93,14 @@ func (r *Repository) renew(ctx context.Context, cancel context.CancelCauseFunc, 
 	}
 }
 
-// free returns ErrLocked if another program has a lock that excludes ours. It removes stale ones.
+// free returns ErrLocked if another program has a lock that excludes ours, and describes the one that lasts longest.
+// It removes stale ones.
 func (r *Repository) free(ctx context.Context, exclusive bool, own ID) error {
 	files, err := r.storage.List(ctx, lockDir)
 	if err != nil {
 		return err
 	}
+	var last lock
 	for _, f := range files {
 		id, ok := f.id()
 		if !ok || id == own || f.Size == 0 { // a crash of the storage can leave an empty one; restic ignores that, too
@@ -116,9 +118,18 @@ func (r *Repository) free(ctx context.Context, exclusive bool, own ID) error {
 			if err := r.storage.Remove(ctx, f.Name); err != nil {
 				return err
 			}
-		} else if exclusive || l.Exclusive {
-			return ErrLocked
+		} else if (exclusive || l.Exclusive) && l.Time.After(last.Time) {
+			last = l
 		}
 	}
-	return nil
+	if last.Time.IsZero() {
+		return nil
+	}
+	purpose := "make or read a backup"
+	if last.Exclusive {
+		purpose = "delete or check backups"
+	}
+	end := last.Time.Add(lockStale)
+	return fmt.Errorf("%w by process %d on %s, to %s. Unless it is renewed, the lock expires in %s, at %s UTC",
+		ErrLocked, last.PID, last.Hostname, purpose, time.Until(end).Round(time.Second), end.UTC().Format(time.TimeOnly))
 }

@@ -28,7 +28,7 @@ var (
 	ErrMissing  = errors.New("there is no repository")
 	ErrPassword = errors.New("the password is wrong")
 	ErrDamaged  = errors.New("the repository is damaged")
-	ErrLocked   = errors.New("the repository is in use by another program")
+	ErrLocked   = errors.New("the repository is locked")
 )
 
 // Storage has the files of a repository. Names are paths with slashes. Safe for concurrent use.
