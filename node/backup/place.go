@@ -98,6 +98,8 @@ func (p Place) explain(err error) error {
 	case errors.Is(err, restic.ErrLocked):
 		return model.Errorf(model.CodeConflict, "the backups in %s are in use", p.Repository).Because("%v", err).
 			Try("repeat the command when that is done or the lock has expired. Only if that process is gone for good and no other uses the repository: restic unlock --remove-all")
+	case errors.Is(err, restic.ErrUnlocked):
+		return model.Errorf(model.CodeConflict, "the work on the backups in %s was stopped", p.Repository).Because("%v", err).Try("repeat the command")
 	case errors.Is(err, restic.ErrDamaged):
 		return model.Errorf(model.CodeInvalid, "a backup in %s is damaged", p.Repository).Because("%v", err).
 			Try("restore another one: appliance backup list %s. A new backup stores again what is known to be damaged; if that fails, too, use another directory", p.Repository)

@@ -166,6 +166,9 @@ const maxIndexed = 40_000
 
 // writeIndex stores index files with packs.
 func (r *Repository) writeIndex(ctx context.Context, packs []packIndex) error {
+	if err := r.stillLocked(ctx); err != nil {
+		return err
+	}
 	var next indexFile
 	pieces := 0
 	for i, p := range packs {

@@ -1,11 +1,13 @@
 package restic
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"sync"
 	"time"
 )
 
@@ -37,13 +39,14 @@ func (r *Repository) Locked(ctx context.Context, exclusive bool, fn func(context
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	renewed := make(chan ID)
-	go func() { renewed <- r.renew(ctx, cancel, exclusive, id) }()
+	r.lock.Store(&id)
+	var renewing sync.WaitGroup
+	renewing.Go(func() { r.renew(ctx, cancel, exclusive) })
 	defer func() {
 		cancel(nil)
-		id := <-renewed
+		renewing.Wait()
 		// If this fails, the lock is stale soon.
-		_ = r.storage.Remove(context.WithoutCancel(ctx), lockDir+"/"+id.String())
+		_ = r.storage.Remove(context.WithoutCancel(ctx), lockDir+"/"+r.lock.Swap(nil).String())
 	}()
 	time.Sleep(lockSettle)
 	if err := r.free(ctx, exclusive, id); err != nil {
@@ -71,8 +74,8 @@ func (r *Repository) putLock(ctx context.Context, exclusive bool) (ID, error) {
 	return r.saveDocument(ctx, lockDir, lock{Time: time.Now(), Exclusive: exclusive, Hostname: host, Username: "root", PID: os.Getpid()})
 }
 
-// renew replaces the lock until ctx ends, and returns the last one.
-func (r *Repository) renew(ctx context.Context, cancel context.CancelCauseFunc, exclusive bool, id ID) ID {
+// renew replaces the lock until ctx ends. One that was removed stays so.
+func (r *Repository) renew(ctx context.Context, cancel context.CancelCauseFunc, exclusive bool) {
 	tick := time.NewTicker(lockRefresh)
 	defer tick.Stop()
 	const valid = lockStale - 2*lockRefresh
@@ -81,16 +84,35 @@ func (r *Repository) renew(ctx context.Context, cancel context.CancelCauseFunc, 
 	for {
 		select {
 		case <-ctx.Done():
-			return id
+			return
 		case <-tick.C:
 		}
 		made := time.Now()
-		if next, err := r.putLock(ctx, exclusive); err == nil {
+		next, err := r.putLock(ctx, exclusive)
+		if err != nil {
+			continue
+		}
+		spare := &next
+		if r.stillLocked(ctx) == nil {
 			expiry.Reset(valid - time.Since(made))
-			_ = r.storage.Remove(ctx, lockDir+"/"+id.String()) // or it becomes stale
-			id = next
+			spare = r.lock.Swap(&next)
+		}
+		_ = r.storage.Remove(context.WithoutCancel(ctx), lockDir+"/"+spare.String()) // or it becomes stale
+	}
+}
+
+// stillLocked returns an error if another program has removed our lock, and so may have changed anything. No timer
+// notices that on a machine that was suspended.
+func (r *Repository) stillLocked(ctx context.Context) error {
+	for id := r.lock.Load(); id != nil; id = r.lock.Load() {
+		if _, err := r.storage.Load(ctx, lockDir+"/"+id.String(), 0, 0); !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		if id == r.lock.Load() { // else it was just renewed
+			return cmp.Or(r.present(ctx), ErrUnlocked)
 		}
 	}
+	return nil
 }
 
 // free returns ErrLocked if another program has a lock that excludes ours, and describes the one that lasts longest.

@@ -162,6 +162,9 @@ func (r *Repository) removePacks(ctx context.Context, keep []packIndex) error {
 	if err != nil {
 		return err
 	}
+	if err := r.stillLocked(ctx); err != nil { // so the lists have nothing of a later backup
+		return err
+	}
 	for _, f := range append(files, marks...) {
 		if id, ok := f.id(); ok && stay[id] {
 			continue

@@ -17,6 +17,7 @@ import (
 	"io/fs"
 	"path"
 	"slices"
+	"sync/atomic"
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/restic/chunker"
@@ -29,6 +30,7 @@ var (
 	ErrPassword = errors.New("the password is wrong")
 	ErrDamaged  = errors.New("the repository is damaged")
 	ErrLocked   = errors.New("the repository is locked")
+	ErrUnlocked = errors.New("another program has removed the lock")
 )
 
 // Storage has the files of a repository. Names are paths with slashes. Safe for concurrent use.
@@ -106,7 +108,8 @@ type Repository struct {
 	unpack  *zstd.Decoder
 	index   *index // nil: not read yet
 	filling [2]pack
-	fresh   []packIndex // stored, but not in an index file yet
+	lock    atomic.Pointer[ID] // nil outside of Locked
+	fresh   []packIndex        // stored, but not in an index file yet
 }
 
 // Create makes a repository where there is none.

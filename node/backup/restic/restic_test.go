@@ -429,6 +429,51 @@ func TestLostLockEndsTheWork(t *testing.T) {
 	})
 }
 
+// unlock removes all locks, as a program does that finds them stale.
+func unlock(t *testing.T, d Dir) {
+	if err := os.RemoveAll(d.path(lockDir)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A machine is suspended, with its clocks, for so long that another one removes its lock and makes a backup.
+func TestSuspendedPruneSparesLaterBackups(t *testing.T) {
+	for _, before := range []string{indexDir, dataDir} {
+		d, content := Dir(t.TempDir()), map[string][]byte{"a": []byte("later")}
+		r, other := create(t, d), reopen(t, d)
+		old := mustBackup(t, r, map[string][]byte{"a": []byte("old")})
+		var later Snapshot
+		r.storage = &calls{save: d.Save, load: d.Load, remove: d.Remove, list: func(ctx context.Context, dir string) ([]Entry, error) {
+			if left, _ := d.List(ctx, snapshotDir); dir == before && len(left) == 0 {
+				unlock(t, d)
+				later = mustBackup(t, other, content)
+			}
+			return d.List(ctx, dir)
+		}}
+		if r.Locked(t.Context(), true, func(ctx context.Context) error { return r.Prune(ctx, []Snapshot{old}) }) == nil {
+			t.Errorf("it goes on with %s", before)
+		}
+		check(t, other, later, content)
+	}
+}
+
+// What a backup has checked may be gone once its lock is. A renewal does not hide that.
+func TestNoSnapshotAfterTheLockWasRemoved(t *testing.T) {
+	d := Dir(t.TempDir())
+	r := create(t, d)
+	synctest.Test(t, func(t *testing.T) {
+		err := r.Locked(t.Context(), false, func(ctx context.Context) error {
+			unlock(t, d)
+			time.Sleep(lockRefresh + time.Minute)
+			_, err := r.Commit(ctx, Snapshot{})
+			return err
+		})
+		if left := files(t, d); err == nil || len(left) != 2 { // key and config
+			t.Error(left, err)
+		}
+	})
+}
+
 // For restic a piece is another one in a file than as a directory. An index that has one of them must not replace its own.
 func TestPruneRefusesPiecesOfBothKinds(t *testing.T) {
 	d := Dir(t.TempDir())

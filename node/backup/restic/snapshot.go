@@ -68,6 +68,9 @@ func (r *Repository) Prepare(ctx context.Context, s Snapshot, files map[string]F
 
 // Commit adds a snapshot of Prepare to the repository, and returns it with its ID.
 func (r *Repository) Commit(ctx context.Context, s Snapshot) (_ Snapshot, err error) {
+	if err := r.stillLocked(ctx); err != nil {
+		return s, err
+	}
 	if s.ID, err = r.saveDocument(ctx, snapshotDir, s); err != nil {
 		return s, err
 	}
