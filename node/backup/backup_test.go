@@ -409,6 +409,35 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
+func TestInterruptedCreationIsCompleted(t *testing.T) {
+	m, at := newMaster(t, "m"), Place{Repository: t.TempDir(), Password: "correct horse"}
+	ctx, d := t.Context(), restic.Dir(at.Repository)
+	_, err := restic.Create(ctx, d, at.Password)
+	if err := errors.Join(err, d.Remove(ctx, "config"), d.Save(ctx, "config.123.tmp", nil), d.Save(ctx, "keys/"+restic.ID{}.String()+".new", nil)); err != nil {
+		t.Fatal(err)
+	}
+	refused := func(password string, code model.Code) {
+		t.Helper()
+		before, _ := d.List(ctx, ".")
+		_, err := m.Create(ctx, Place{Repository: at.Repository, Password: password}, 0, quiet)
+		if after, _ := d.List(ctx, "."); model.CodeOf(err) != code || !slices.Equal(before, after) {
+			t.Errorf("%v became %v: %v", before, after, err)
+		}
+	}
+	refused("battery staple", model.CodeConflict)
+	for _, name := range []string{"config.yaml", "keys/id_rsa", "data/00/" + restic.ID{}.String()} {
+		saved := d.Save(ctx, name, nil)
+		refused(at.Password, model.CodeConflict)
+		if err := errors.Join(saved, d.Remove(ctx, name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if id := m.create(t, at, 0); !slices.Equal(m.listed(t, at), []string{id}) {
+		t.Error("the backup is not listed")
+	}
+	refused("battery staple", model.CodeDenied)
+}
+
 // The target disk is full: that is said, and with more space the backup continues.
 func TestFullTargetDisk(t *testing.T) {
 	at := Place{Repository: needs.Disk(t, "24m"), Password: "correct horse"}

@@ -70,12 +70,6 @@ func (p Place) create(ctx context.Context, storage restic.Storage, report func(s
 	if len(p.Password) < minPassword {
 		return nil, model.Errorf(model.CodeInvalid, "the password is too short").Because("whoever has the backups can try many").Try("use at least %d characters", minPassword)
 	}
-	if others, err := storage.List(ctx, "."); err != nil || len(others) > 0 {
-		if err == nil {
-			err = model.Errorf(model.CodeConflict, "%s has other files, and no backups", p.Repository).Try("use an empty directory")
-		}
-		return nil, err
-	}
 	repo, err := restic.Create(ctx, storage, p.Password)
 	if err == nil {
 		report("made a new repository in " + p.Repository)
@@ -93,6 +87,11 @@ func (p Place) explain(err error) error {
 		return err
 	case errors.Is(err, restic.ErrMissing):
 		return model.Errorf(model.CodeNotFound, "there are no backups in %s", p.Repository).Try("mount what should be there, or make the first one: appliance backup create %s", p.Repository)
+	case errors.Is(err, restic.ErrNotEmpty):
+		return model.Errorf(model.CodeConflict, "%s is not empty, and has no backups", p.Repository).Because("%v", err).Try("use an empty directory")
+	case errors.Is(err, restic.ErrBegun), errors.Is(err, restic.ErrExists):
+		return model.Errorf(model.CodeConflict, "no repository was made in %s", p.Repository).Because("%v", err).
+			Try("repeat the command with the password of the other attempt, or use an empty directory")
 	case errors.Is(err, restic.ErrPassword):
 		return model.Errorf(model.CodeDenied, "the password is not that of the backups in %s", p.Repository)
 	case errors.Is(err, restic.ErrLocked):

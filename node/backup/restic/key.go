@@ -8,7 +8,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"path"
+	"slices"
 	"time"
 
 	//lint:ignore SA1019 the format authenticates with Poly1305-AES
@@ -122,29 +124,70 @@ func (f *keyFile) derive(password string) (*key, error) {
 	return splitKey(raw), nil
 }
 
-// save stores the key, encrypted with the password.
-func (k *key) save(ctx context.Context, s Storage, password string) error {
+// save stores the key, encrypted with the password, and returns the name of the file.
+func (k *key) save(ctx context.Context, s Storage, password string) (string, error) {
 	f := keyFile{Created: time.Now().UTC(), Username: "root", Hostname: "appliance", KDF: "scrypt", N: scryptN, R: scryptR, P: scryptP, Salt: make([]byte, 64)}
 	rand.Read(f.Salt)
 	with, err := f.derive(password)
 	if err != nil {
-		return err
+		return "", err
 	}
 	plain, err := json.Marshal(k)
 	if err != nil {
-		return err
+		return "", err
 	}
 	f.Data = with.seal(plain)
 	raw, err := json.Marshal(f)
 	if err != nil {
-		return err
+		return "", err
 	}
-	return s.Save(ctx, keyDir+"/"+idOf(raw).String(), raw)
+	name := keyDir + "/" + idOf(raw).String()
+	return name, s.Save(ctx, name, raw)
+}
+
+// firstKey stores the key of a new repository. It takes over that of an earlier attempt, which may still be running.
+// Each attempt stores a file of its own and then reads the others, so two with different keys cannot both succeed.
+func firstKey(ctx context.Context, s Storage, password string) (*key, error) {
+	k, err := findKey(ctx, s, password)
+	if err != nil {
+		k = newKey()
+	}
+	own, err := k.save(ctx, s, password)
+	if err != nil {
+		return nil, err
+	}
+	if err := k.sole(ctx, s, own, password); err != nil {
+		return nil, errors.Join(err, s.Remove(context.WithoutCancel(ctx), own))
+	}
+	return k, nil
+}
+
+// sole returns ErrBegun if a file besides own has another key or password.
+func (k *key) sole(ctx context.Context, s Storage, own, password string) error {
+	files, err := keyFiles(ctx, s)
+	for _, f := range files {
+		if f.Name == own {
+			continue
+		}
+		switch other, err := loadKey(ctx, s, f.Name, password); {
+		case errors.Is(err, ErrPassword), errors.Is(err, ErrDamaged), err == nil && !slices.Equal(other.Encrypt, k.Encrypt):
+			return ErrBegun
+		case err != nil && !errors.Is(err, fs.ErrNotExist): // else that attempt has given up
+			return err
+		}
+	}
+	return err
+}
+
+// keyFiles lists the keys, without temporary files.
+func keyFiles(ctx context.Context, s Storage) ([]Entry, error) {
+	files, err := s.List(ctx, keyDir)
+	return slices.DeleteFunc(files, func(f Entry) bool { _, ok := f.id(); return !ok }), err
 }
 
 // findKey returns the repository's key. The error is ErrPassword if no key file has the password.
 func findKey(ctx context.Context, s Storage, password string) (*key, error) {
-	files, err := s.List(ctx, keyDir)
+	files, err := keyFiles(ctx, s)
 	if err != nil {
 		return nil, err
 	}

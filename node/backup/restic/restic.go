@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"regexp"
 	"slices"
 	"sync/atomic"
 
@@ -26,6 +27,8 @@ import (
 // Errors that callers distinguish.
 var (
 	ErrExists   = errors.New("there is a repository already")
+	ErrNotEmpty = errors.New("there are other files")
+	ErrBegun    = errors.New("another attempt to make the repository has stored a different key")
 	ErrMissing  = errors.New("there is no repository")
 	ErrPassword = errors.New("the password is wrong")
 	ErrDamaged  = errors.New("the repository is damaged")
@@ -112,7 +115,10 @@ type Repository struct {
 	fresh   []packIndex        // stored, but not in an index file yet
 }
 
-// Create makes a repository where there is none.
+// leftover matches what an interrupted Create leaves, also that of restic: keys, and temporary files of them and of config.
+var leftover = regexp.MustCompile(`^(keys/[0-9a-f]{64}|config)(\.new|\.\d+\.tmp|-tmp-\d+|-restic-temp-[0-9a-f]+)?$`)
+
+// Create makes a repository in an empty Storage, or completes one that was begun with the same password.
 func Create(ctx context.Context, s Storage, password string) (*Repository, error) {
 	if _, err := s.Load(ctx, configFile, 0, 0); !errors.Is(err, fs.ErrNotExist) {
 		if err == nil {
@@ -120,12 +126,14 @@ func Create(ctx context.Context, s Storage, password string) (*Repository, error
 		}
 		return nil, err
 	}
-	left, err := s.List(ctx, keyDir) // of an interrupted attempt; they would open nothing
-	for _, f := range left {
-		err = errors.Join(err, s.Remove(ctx, f.Name))
-	}
+	left, err := s.List(ctx, ".")
 	if err != nil {
 		return nil, err
+	}
+	for _, f := range left {
+		if !leftover.MatchString(f.Name) {
+			return nil, fmt.Errorf("%w, such as %s", ErrNotEmpty, f.Name)
+		}
 	}
 	c := config{Version: 2}
 	rand.Read(c.ID[:])
@@ -136,8 +144,8 @@ func Create(ctx context.Context, s Storage, password string) (*Repository, error
 	if err != nil {
 		return nil, err
 	}
-	k := newKey()
-	if err := k.save(ctx, s, password); err != nil {
+	k, err := firstKey(ctx, s, password)
+	if err != nil {
 		return nil, err
 	}
 	if err := s.Save(ctx, configFile, k.seal(raw)); err != nil {

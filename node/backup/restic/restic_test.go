@@ -157,6 +157,24 @@ func TestOpenRefuses(t *testing.T) {
 	}
 }
 
+// One attempt pauses before it stores a file, while another makes the repository and a backup.
+func TestTwoCreators(t *testing.T) {
+	for _, before := range []string{keyDir, configFile} {
+		d, content := Dir(t.TempDir()), map[string][]byte{"a": []byte("text")}
+		var made Snapshot
+		_, err := Create(t.Context(), &calls{load: d.Load, list: d.List, remove: d.Remove, save: func(ctx context.Context, name string, data []byte) error {
+			if strings.HasPrefix(name, before) {
+				made = mustBackup(t, create(t, d), content)
+			}
+			return d.Save(ctx, name, data)
+		}}, password)
+		if (err == nil) != (before == configFile) {
+			t.Errorf("before %s: %v", before, err)
+		}
+		check(t, reopen(t, d), made, content)
+	}
+}
+
 // files lists the files of a repository.
 func files(t testing.TB, d Dir) (out []string) {
 	t.Helper()
