@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -176,15 +175,15 @@ func (s *Service) run(ctx context.Context, in *model.Task, args []string, limit 
 		}
 		code, err = s.Exec(ctx, in, args, &said)
 	}
-	switch said = bytes.TrimSpace(said); {
+	switch {
 	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return fmt.Errorf("it has not ended within %s (backup.timeout in the app file)", limit)
 	case err != nil || code == 0:
 		return err
-	case len(said) == 0:
+	case said.String() == "":
 		return fmt.Errorf("its exit code is %d, and it has written nothing to standard error", code)
 	}
-	return fmt.Errorf("its exit code is %d: %s", code, said)
+	return fmt.Errorf("its exit code is %d: %s", code, &said)
 }
 
 // unreached reports whether err, of Exec, may only mean that the node of an instance did not answer.

@@ -1,7 +1,6 @@
 package restic
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -84,6 +83,9 @@ func (f *FirstWords) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// String returns them as one line. ssh and progress bars end theirs with a carriage return.
+func (f *FirstWords) String() string { return strings.Join(strings.Fields(string(*f)), " ") }
+
 func dialSSH(ctx context.Context, args []string) (*sshConn, error) {
 	c := &sshConn{cmd: exec.Command("ssh", args...)}
 	c.cmd.Stderr, c.cmd.WaitDelay = &c.said, time.Second
@@ -114,7 +116,7 @@ func (c *sshConn) end() string {
 		_ = c.Close()
 	}
 	_ = c.cmd.Wait()
-	return string(bytes.TrimSpace(c.said))
+	return c.said.String()
 }
 
 // with calls fn with a connection, which ends if ctx does.

@@ -219,6 +219,8 @@ func TestUnknownServerIsRefused(t *testing.T) {
 	}
 	if _, err := s.List(t.Context(), "."); err == nil || !strings.Contains(err.Error(), "Host key verification failed") {
 		t.Errorf("it was trusted: %v", err)
+	} else if strings.ContainsAny(err.Error(), "\r\n") {
+		t.Errorf("not one line: %q", err)
 	}
 }
 
