@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"context"
+	"io"
 	"strings"
 	"testing"
 )
@@ -13,6 +15,21 @@ func TestRepositoryArgument(t *testing.T) {
 	} {
 		if got, err := repository(arg); (err == nil) != valid || err != nil && strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%s: %q, %v", arg, got, err)
+		}
+	}
+}
+
+func TestInterruptionIsExplained(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	t.Setenv(passwordEnv, "correct horse")
+	for _, line := range []string{"backup create /mnt", "volumes ls shop", "volumes cp shop:/ -", "volumes snapshot shop"} {
+		var said strings.Builder
+		a := &app{out: io.Discard, errOut: &said}
+		root := a.root()
+		root.SetArgs(strings.Fields(line))
+		if code := a.exit(root.ExecuteContext(ctx)); code != exitFailed || !strings.HasPrefix(said.String(), "error: the command was interrupted\n") {
+			t.Errorf("%s: %d, %s", line, code, &said)
 		}
 	}
 }

@@ -148,6 +148,8 @@ func (a *app) exit(err error) int {
 		code = ee.code
 	} else if model.CodeOf(err) == model.CodeUnplaceable {
 		code = exitUnplaceable
+	} else if errors.Is(err, context.Canceled) && !errors.As(err, new(*model.Error)) {
+		err = model.Errorf(model.CodeUnavailable, "the command was interrupted").Try("repeat it if you need the rest; what it has done so far is not undone")
 	}
 	if err.Error() != "" {
 		a.printError(err)
