@@ -90,6 +90,9 @@ func (v *Service) act(ctx context.Context, vol *model.Volume, do shell.Action, a
 		return err
 	}
 	defer end()
+	if path.Base(at) == ".." {
+		at += "/." // it has no name for a copy
+	}
 	name, err := resolve(tree, at)
 	switch {
 	case err != nil:
@@ -113,13 +116,12 @@ const maxSymlinks = 40
 
 // resolve returns the name that a path has in a tree, after following each symbolic link before a slash.
 func resolve(tree shell.Tree, at string) (string, error) {
-	name, rest := ".", path.Clean("/" + at)[1:]
-	if shell.MeansDirectory(at) {
-		rest += "/"
-	}
+	name, rest := ".", at
 	for links := 0; rest != ""; {
 		part, after, slash := strings.Cut(rest, "/")
-		if name, rest = path.Join(name, part), after; name == ".." || links > maxSymlinks {
+		if name, rest = path.Join(name, part), after; name == ".." && links == 0 {
+			name = "." // as in every root directory
+		} else if name == ".." || links > maxSymlinks {
 			return "", &fs.PathError{Op: "open", Path: at, Err: syscall.ELOOP}
 		}
 		if !slash {
@@ -127,8 +129,10 @@ func resolve(tree shell.Tree, at string) (string, error) {
 		}
 		if info, err := tree.Lstat(name); err != nil {
 			return "", err
-		} else if info.Mode()&fs.ModeSymlink == 0 {
+		} else if info.IsDir() {
 			continue
+		} else if info.Mode()&fs.ModeSymlink == 0 {
+			return "", model.Errorf(model.CodeInvalid, "%s is not a directory", name).Try("name a directory, or a file without a slash after it")
 		}
 		target, err := tree.ReadLink(name)
 		if err != nil || path.IsAbs(target) { // only a container knows where that is

@@ -391,7 +391,7 @@ func TestLinksInPaths(t *testing.T) {
 	for _, name := range []string{"shared", "local"} {
 		files := filesOf(t, v, name)
 		if _, err := files(shell.ActionUnpack, "/", archiveOf(t, &tar.Header{Name: "d/sub/first"}, link("now", "d/sub"), link("d/back", "../now/.."),
-			link("loop", "loop"), link("up", "d/../.."), link("absolute", "/d"))); err != nil {
+			link("loop", "loop"), link("up", "d/../.."), link("absolute", "/d"), link("file", "now/first"), link("dangling", "d/new"))); err != nil {
 			t.Fatal(err)
 		}
 		for i, at := range []string{"now/", "/now/.", "d/back/sub", "now"} {
@@ -401,16 +401,29 @@ func TestLinksInPaths(t *testing.T) {
 				t.Errorf("%s: a copy to %s: %v, %v", name, at, err, missing)
 			}
 		}
+		for _, at := range []string{"file", "dangling", "absolute", "/absolute", "loop", "up"} {
+			for _, source := range []*tar.Header{{Name: "f", Size: 1}, {Name: "f", Typeflag: tar.TypeDir}} {
+				_, err := files(shell.ActionUnpack, at, archiveOf(t, source))
+				if kept, _ := files(shell.ActionList, at, nil); err == nil || !strings.Contains(kept, `"link":`) {
+					t.Errorf("%s: after a copy to %s it is %s: %v", name, at, kept, err)
+				}
+			}
+		}
+		for _, at := range []string{"file/..", "none/.."} {
+			if got, err := files(shell.ActionList, at, nil); err == nil {
+				t.Errorf("%s: %s has %s", name, at, got)
+			}
+		}
 		if got, err := files(shell.ActionList, "now", nil); !strings.Contains(got, `"link":"d/sub"`) {
 			t.Errorf("%s: the link itself: %s, %v", name, got, err)
 		}
 		for _, do := range []shell.Action{shell.ActionList, shell.ActionPack} {
-			for _, at := range []string{"now/", "/now/.", "d/back/sub", "now/first"} {
+			for _, at := range []string{"now/", "/now/.", "d/back/sub", "now/first", "now/../sub", "../d/sub"} {
 				if got, err := files(do, at, nil); err != nil || !strings.Contains(got, "first") {
 					t.Errorf("%s: %s %s: %v", name, do, at, err)
 				}
 			}
-			for _, at := range []string{"loop/", "up/", "up/d", "absolute/", "absolute/sub"} {
+			for _, at := range []string{"loop/", "up/", "up/d", "absolute/", "absolute/sub", "absolute/.."} {
 				if _, err := files(do, at, nil); !strings.Contains(fmt.Sprint(err), "behind a symbolic link") {
 					t.Errorf("%s: %s %s: %v", name, do, at, err)
 				}
