@@ -29,8 +29,8 @@ mounted disk of another machine, or one of these:
                              get there without a question
   s3:https://HOST/BUCKET/PATH
                              a bucket of S3, with the variables AWS_ACCESS_KEY_ID and
-                             AWS_SECRET_ACCESS_KEY, if needed also AWS_SESSION_TOKEN
-                             and AWS_REGION
+                             AWS_SECRET_ACCESS_KEY, if needed also AWS_SESSION_TOKEN,
+                             AWS_REGION and AWS_CA_BUNDLE (the file of a private CA)
 
 The password is all that a restore needs: keep it elsewhere, since nobody can read the
 backups without it. The format is that of restic, which can read them, too.`}

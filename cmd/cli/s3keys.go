@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"appliance/node/backup/restic"
@@ -32,6 +33,15 @@ func readS3Keys(file string) (*restic.S3Keys, error) {
 		return nil, model.Errorf(model.CodeInvalid, "the credentials of S3 are missing").Because("AWS_ACCESS_KEY_ID or AWS_SECRET_ACCESS_KEY is not set").
 			Try("use --env-file with a file that has both; sudo drops variables of your shell")
 	}
+	if name := get("AWS_CA_BUNDLE"); name != "" {
+		raw, err := os.ReadFile(name)
+		if err != nil {
+			return nil, model.Errorf(model.CodeNotFound, "the file of AWS_CA_BUNDLE cannot be read").Because("%v", err).Try("name the certificate of the server's CA, or unset the variable")
+		}
+		k.CA = string(raw)
+		k.CAFile, err = filepath.Abs(name)
+		return k, err
+	}
 	return k, nil
 }
 
@@ -40,5 +50,5 @@ func s3File(k *restic.S3Keys) string {
 	if k == nil {
 		return ""
 	}
-	return fmt.Sprintf("AWS_ACCESS_KEY_ID=%s\nAWS_SECRET_ACCESS_KEY=%s\nAWS_SESSION_TOKEN=%s\nAWS_REGION=%s\n", k.ID, k.Secret, k.Token, k.Region)
+	return fmt.Sprintf("AWS_ACCESS_KEY_ID=%s\nAWS_SECRET_ACCESS_KEY=%s\nAWS_SESSION_TOKEN=%s\nAWS_REGION=%s\nAWS_CA_BUNDLE=%s\n", k.ID, k.Secret, k.Token, k.Region, k.CAFile)
 }

@@ -69,7 +69,7 @@ func TestLongestTimeBetweenBackups(t *testing.T) {
 
 // What a schedule stores is what its backups read.
 func TestS3Keys(t *testing.T) {
-	for _, name := range []string{"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION"} {
+	for _, name := range []string{"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION", "AWS_CA_BUNDLE"} {
 		t.Setenv(name, "")
 	}
 	if _, err := readS3Keys(""); model.CodeOf(err) != model.CodeInvalid {
@@ -84,6 +84,11 @@ func TestS3Keys(t *testing.T) {
 		if got, err := readS3Keys(file); err != nil || *got != want {
 			t.Errorf("%+v, %v", got, err)
 		}
+	}
+	want.CA, want.CAFile = "a certificate", file+".pem"
+	wrote := errors.Join(os.WriteFile(want.CAFile, []byte(want.CA), 0o600), os.WriteFile(file, []byte(s3File(&want)), 0o600))
+	if got, err := readS3Keys(file); err != nil || *got != want {
+		t.Errorf("with a CA: %+v, %v, %v", got, err, wrote)
 	}
 	t.Setenv("AWS_ACCESS_KEY_ID", "AKIA")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret")

@@ -5,11 +5,13 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -921,5 +923,17 @@ func TestDirectoryThatHangsCanBeInterrupted(t *testing.T) {
 	case <-ended:
 	case <-time.After(10 * time.Second):
 		t.Error("it still waits")
+	}
+}
+
+func TestBucketWithAPrivateCA(t *testing.T) {
+	server := httptest.NewTLSServer(http.NotFoundHandler())
+	defer server.Close()
+	own := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
+	for ca, want := range map[string]string{"": "set AWS_CA_BUNDLE", "noise": "no certificate", own: "there are no backups"} {
+		at := Place{Repository: "s3:" + server.URL + "/bucket", S3: &restic.S3Keys{ID: "a", Secret: "b", Region: "x", CA: ca}}
+		if _, err := at.open(t.Context()); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%v, want %q", err, want)
+		}
 	}
 }

@@ -3,6 +3,7 @@ package restic
 import (
 	"bytes"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -23,6 +24,8 @@ type S3Keys struct {
 	Secret string `json:"secret"`
 	Token  string `json:"token,omitempty"`  // of credentials that expire
 	Region string `json:"region,omitempty"` // empty: the server says it
+	CA     string `json:"ca,omitempty"`     // PEM: the only CAs that may sign for the server; empty: those of the system
+	CAFile string `json:"-"`                // where the command line has read that
 }
 
 // calls is a Storage without fields that have the types of a client: the linker would keep all their methods, which are
@@ -78,6 +81,12 @@ func S3(address string, keys *S3Keys) (Storage, error) {
 	transport, err := minio.DefaultTransport(secure)
 	if err != nil {
 		return nil, err
+	}
+	if secure && keys.CA != "" {
+		transport.TLSClientConfig.RootCAs = x509.NewCertPool()
+		if !transport.TLSClientConfig.RootCAs.AppendCertsFromPEM([]byte(keys.CA)) {
+			return nil, errors.New("the file of AWS_CA_BUNDLE has no certificate in the format PEM")
+		}
 	}
 	client, err := minio.New(server.Host, &minio.Options{Creds: credentials.NewStaticV4(keys.ID, keys.Secret, keys.Token), Region: keys.Region,
 		Secure: secure, Transport: transport, MaxRetries: 1})
