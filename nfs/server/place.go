@@ -27,11 +27,15 @@ type place struct {
 	serving bool      // from the beginning of Lead to the end of Yield
 	closed  bool      // by Server.Close
 	frozen  time.Time // until then that primary is not heard
+	failed  time.Time // when the directory could not be opened last; Server.bad says why
 }
 
 // freezeTime is how long a copy gets nothing from its primary after Position, so that the node with the
 // longest log can be chosen as the next one.
 const freezeTime = 3 * time.Second
+
+// reopenTime is how long Position repeats the error of a copy: it is asked often, and each attempt may replay the whole log.
+const reopenTime = 5 * time.Second
 
 // errBusy: the primary tries again.
 var errBusy = errors.New("this node serves the volume, or another primary is being chosen")
@@ -93,18 +97,25 @@ func (s *Server) Lead(name string, t Term) error {
 		return nil
 	}
 	x, err := s.open(name, p, t)
+	s.noteOpen(name, err)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.bad, name)
 	if err != nil {
 		p.serving = false
-		if !errors.Is(err, fs.ErrNotExist) {
-			s.bad[name] = err
-		}
 		return err
 	}
 	s.ex[name] = x
 	return nil
+}
+
+// noteOpen records the result of an attempt to open a volume or its copy. Called with the place's use held.
+func (s *Server) noteOpen(name string, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.bad, name)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		s.bad[name], s.place(name).failed = err, time.Now()
+	}
 }
 
 // open opens a volume in order to serve it. Called with the place's use held.
@@ -186,7 +197,6 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 		p.conn.Close()
 	}
 	p.conn, p.peer = c, peer
-	delete(s.bad, name) // what cannot be opened is made again
 	s.mu.Unlock()
 	p.use.Lock()
 	defer p.use.Unlock()
@@ -203,6 +213,7 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 	if err := s.settle(name, p, false); err != nil {
 		return err
 	}
+	s.noteOpen(name, nil) // what cannot be opened is made again
 	return p.copy.Receive(c)
 }
 
@@ -231,7 +242,15 @@ func (s *Server) position(name string, p *place) (store.Position, error) {
 	if _, err := s.export(name); err == nil {
 		return store.Position{}, errBusy
 	}
-	return p.copy.Position()
+	s.mu.Lock()
+	err, failed := s.bad[name], p.failed
+	s.mu.Unlock()
+	if err != nil && time.Since(failed) < reopenTime {
+		return store.Position{}, err
+	}
+	at, err := p.copy.Position()
+	s.noteOpen(name, err)
+	return at, err
 }
 
 // opened returns a volume that this node serves, or its copy if that is open.

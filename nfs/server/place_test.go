@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"net"
+	"os"
+	"path/filepath"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/nfs/copies"
@@ -54,4 +57,22 @@ func TestOneUserOfADirectory(t *testing.T) {
 		}
 	}
 	others.Wait()
+}
+
+// The doctor learns why a copy cannot take over. That is tried again, but not for each question.
+func TestPositionOfADamagedCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, err := Open(t.TempDir(), Options{})
+		must(t, err)
+		defer s.Close()
+		epoch := filepath.Join(s.dir, "v", "store", "epoch")
+		must(t, errors.Join(s.CreateVolume("v", VolumeOptions{}), s.Yield("v", true), os.WriteFile(epoch, []byte("x"), 0o600)))
+		for i, works := range []bool{false, false, true} {
+			if _, err := s.Position(t.Context(), "v"); (err == nil) != works || (len(s.Damaged()) == 0) != works {
+				t.Errorf("question %d: %v, %v", i, err, s.Damaged())
+			}
+			must(t, os.RemoveAll(epoch))
+			time.Sleep(reopenTime / 2)
+		}
+	})
 }

@@ -185,9 +185,10 @@ func (s *Server) RemoveVolume(name string) (freed uint64, err error) {
 	if !volumeName.MatchString(name) {
 		return 0, badName(name)
 	}
-	p := s.silence(name, func(*place) { delete(s.bad, name) })
+	p := s.silence(name, func(*place) {})
 	p.use.Lock()
 	defer p.use.Unlock()
+	s.noteOpen(name, nil)
 	if err := errors.Join(s.yield(name, p, true, 0), p.copy.Close()); err != nil {
 		s.o.Log.Warn("removed volume was not closed properly", "volume", name, "err", err)
 	}
