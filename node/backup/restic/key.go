@@ -148,7 +148,7 @@ func (k *key) save(ctx context.Context, s Storage, password string) (string, err
 // firstKey stores the key of a new repository. It takes over that of an earlier attempt, which may still be running.
 // Each attempt stores a file of its own and then reads the others, so two with different keys cannot both succeed.
 func firstKey(ctx context.Context, s Storage, password string) (*key, error) {
-	k, err := findKey(ctx, s, password)
+	k, err := findKey(ctx, s, password, func(*key) error { return nil })
 	if err != nil {
 		k = newKey()
 	}
@@ -185,8 +185,9 @@ func keyFiles(ctx context.Context, s Storage) ([]Entry, error) {
 	return slices.DeleteFunc(files, func(f Entry) bool { _, ok := f.id(); return !ok }), err
 }
 
-// findKey returns the repository's key. The error is ErrPassword if no key file has the password.
-func findKey(ctx context.Context, s Storage, password string) (*key, error) {
+// findKey returns the first key that fits: an attempt to make the repository may have left another one. The error is
+// ErrPassword if no key file has the password.
+func findKey(ctx context.Context, s Storage, password string, fits func(*key) error) (*key, error) {
 	files, err := keyFiles(ctx, s)
 	if err != nil {
 		return nil, err
@@ -194,6 +195,9 @@ func findKey(ctx context.Context, s Storage, password string) (*key, error) {
 	wrong := error(ErrPassword)
 	for _, f := range files[:min(len(files), maxKeys)] {
 		k, err := loadKey(ctx, s, f.Name, password)
+		if err == nil {
+			err = fits(k)
+		}
 		if err == nil {
 			return k, nil
 		}

@@ -59,10 +59,11 @@ func (r *Repository) Locked(ctx context.Context, exclusive bool, fn func(context
 }
 
 // Reading is Locked for an fn that only reads. If no lock can be stored, as on a read-only or full disk, fn runs
-// without one. A Prune meanwhile can make it fail, but not read anything wrong: every piece is checked.
+// without one, and it goes on if the lock is lost. A Prune meanwhile can make it fail, but not read anything wrong: every
+// piece is checked.
 func (r *Repository) Reading(ctx context.Context, fn func(context.Context) error) error {
 	called := false
-	err := r.Locked(ctx, false, func(ctx context.Context) error { called = true; return fn(ctx) })
+	err := r.Locked(ctx, false, func(context.Context) error { called = true; return fn(ctx) })
 	if called || errors.Is(err, ErrLocked) || ctx.Err() != nil {
 		return err
 	}

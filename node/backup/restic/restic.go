@@ -167,17 +167,19 @@ func Open(ctx context.Context, s Storage, password string) (*Repository, error) 
 	if err != nil {
 		return nil, err
 	}
-	k, err := findKey(ctx, s, password)
+	var c config
+	k, err := findKey(ctx, s, password, func(k *key) error {
+		raw, err := k.open(sealed)
+		if err == nil {
+			err = json.Unmarshal(raw, &c)
+		}
+		if err != nil {
+			return damaged(configFile, err)
+		}
+		return nil
+	})
 	if err != nil {
 		return nil, err
-	}
-	var c config
-	raw, err := k.open(sealed)
-	if err == nil {
-		err = json.Unmarshal(raw, &c)
-	}
-	if err != nil {
-		return nil, damaged(configFile, err)
 	}
 	if c.Version < 1 || c.Version > 2 || !c.Polynomial.Irreducible() {
 		return nil, fmt.Errorf("the repository has the unknown format %d", c.Version)

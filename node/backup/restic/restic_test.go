@@ -175,6 +175,22 @@ func TestTwoCreators(t *testing.T) {
 	}
 }
 
+// The attempt that has lost may end before it removes its key.
+func TestKeyOfAnotherAttemptIsSkipped(t *testing.T) {
+	d := Dir(t.TempDir())
+	create(t, d)
+	other, err := newKey().save(t.Context(), d, password)
+	if err == nil {
+		_, err = Open(t.Context(), &calls{load: d.Load, list: func(ctx context.Context, dir string) ([]Entry, error) {
+			all, err := d.List(ctx, dir)
+			return append([]Entry{{Name: other}}, all...), err
+		}}, password)
+	}
+	if err != nil {
+		t.Error(err)
+	}
+}
+
 // files lists the files of a repository.
 func files(t testing.TB, d Dir) (out []string) {
 	t.Helper()
@@ -488,6 +504,20 @@ func TestNoSnapshotAfterTheLockWasRemoved(t *testing.T) {
 		})
 		if left := files(t, d); err == nil || len(left) != 2 { // key and config
 			t.Error(left, err)
+		}
+	})
+}
+
+func TestReaderOutlivesItsLock(t *testing.T) {
+	d := Dir(t.TempDir())
+	r := create(t, d)
+	synctest.Test(t, func(t *testing.T) {
+		if err := r.Reading(t.Context(), func(ctx context.Context) error {
+			unlock(t, d)
+			time.Sleep(lockStale)
+			return ctx.Err()
+		}); err != nil {
+			t.Error(err)
 		}
 	})
 }
