@@ -72,7 +72,7 @@ func prepare(w http.ResponseWriter, binary string) (*replacement, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := durable.SyncFS(file.path); err != nil { // also if somebody else has put it there
+	if err := durable.SyncFile(file.path); err != nil { // also if somebody else has put it there
 		return nil, errors.Join(fmt.Errorf("install the new binary: %w", err), file.undo())
 	}
 	next, err := handover.Start(file.path)
@@ -153,7 +153,7 @@ func (i installed) undo() error {
 	if i.previous == "" {
 		return nil
 	}
-	return errors.Join(os.Rename(i.previous, i.path), durable.SyncDir(filepath.Dir(i.path)))
+	return errors.Join(os.Rename(i.previous, i.path), durable.SyncFile(i.path))
 }
 
 func (i installed) keep() {

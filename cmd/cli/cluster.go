@@ -408,7 +408,7 @@ func (a *app) startService(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := durable.SyncFS(self); err != nil { // it may have been installed a moment ago
+	if err := durable.SyncFile(self); err != nil { // it may have been installed a moment ago
 		return err
 	}
 	if err := writeUnit(unitFile, fmt.Appendf(nil, unit, self)); err != nil {

@@ -3,9 +3,11 @@ package cli
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
@@ -58,7 +60,11 @@ func systemctl(ctx context.Context, calls ...[]string) error {
 			return model.Errorf(model.CodeUnavailable, "systemctl %s has failed", strings.Join(args, " ")).Because("%v: %s", err, bytes.TrimSpace(out))
 		}
 	}
-	return durable.SyncFS(unitDir)
+	enabled, err := filepath.Glob(unitDir + "/*.target.wants")
+	for _, dir := range append(enabled, unitDir) {
+		err = errors.Join(err, durable.SyncFile(dir))
+	}
+	return err
 }
 
 // renewUnit replaces the unit of an earlier version, if nobody has changed it, so that the

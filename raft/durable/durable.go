@@ -84,7 +84,17 @@ func SyncDir(path string) error {
 	return d.Sync()
 }
 
-// SyncFS makes everything on the file system of path durable, also what other programs have written (syncfs(2)).
+// SyncFile makes a file and its name durable, which another program may have written. A file system that cannot sync,
+// such as a read-only image, is no error.
+func SyncFile(path string) error {
+	err := errors.Join(SyncDir(path), SyncDir(filepath.Dir(path)))
+	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EROFS) {
+		return nil
+	}
+	return err
+}
+
+// SyncFS makes everything on the file system of path durable, also what other programs have written (syncfs(2)). That may take long.
 func SyncFS(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
