@@ -51,7 +51,7 @@ type Client struct {
 	cfg    Config
 	ctx    context.Context
 	cancel context.CancelFunc
-	wg     sync.WaitGroup
+	wg     group
 	fenced chan struct{} // closed when the server has refused this client permanently
 	once   sync.Once
 
@@ -110,8 +110,7 @@ func New(cfg Config) *Client {
 	c := &Client{cfg: cfg, fenced: make(chan struct{}), dialing: make(chan struct{}, 1), begun: make(chan struct{}, 1),
 		lease: defaultLease, opens: map[*openState]bool{}, files: map[uint64]*File{}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	c.wg.Add(1)
-	go c.renew()
+	c.wg.Go(c.renew)
 	return c
 }
 
@@ -150,7 +149,6 @@ func (c *Client) Close() {
 // renew renews the lease while the client is idle. It reconnects immediately after a broken connection, even without
 // requests, because a restarted server waits until every client has reclaimed.
 func (c *Client) renew() {
-	defer c.wg.Done()
 	for {
 		c.gate.enter(Caller{})
 		every, live := c.lease/3, c.gen > 0
@@ -323,12 +321,10 @@ func (c *Client) attempt(by Caller, r request) (gen uint64, err error) {
 	s.seq++
 	err = c.execute(by, o, r.parse)
 	if errors.Is(err, syscall.EINTR) { // the slot stays in use until the server has replied
-		c.wg.Add(1)
-		go func() {
-			defer c.wg.Done()
+		c.wg.Go(func() {
 			defer release()
 			c.execute(Caller{}, o, r.parse)
-		}()
+		})
 		return gen, err
 	}
 	defer release()

@@ -4,6 +4,9 @@ import (
 	"context"
 	"io"
 	"net"
+	"runtime"
+	"sync"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -29,5 +32,21 @@ func TestCloseWhileDialling(t *testing.T) {
 	theirs.SetReadDeadline(time.Now().Add(10 * time.Second))
 	if _, err := theirs.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("the connection is open: %v", err)
+	}
+}
+
+// Callers start work in the background at any time. The race detector finds it if that is not ordered with the wait of Close.
+func TestCloseWhileCallersStartWork(t *testing.T) {
+	for range 200 {
+		c := New(Config{Owner: "a"})
+		var callers sync.WaitGroup
+		callers.Go(func() {
+			for range 20 {
+				_ = c.abandon(&openState{}, syscall.EINTR)
+				runtime.Gosched()
+			}
+		})
+		c.Close()
+		callers.Wait()
 	}
 }

@@ -87,7 +87,7 @@ func (d *delegation) gather() {
 	}
 }
 
-// stream sends changes until the delegation is over.
+// stream sends changes until the delegation is over, or the client closed.
 func (d *delegation) stream() {
 	flights := make(chan struct{}, 4)
 	var syncing atomic.Bool // a request is running after which changes are durable
@@ -96,6 +96,8 @@ func (d *delegation) stream() {
 		now := false
 		select {
 		case <-d.over:
+			return
+		case <-d.c.ctx.Done(): // it may have begun during Close
 			return
 		case <-d.wake:
 			d.gather()

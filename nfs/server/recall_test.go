@@ -1,0 +1,92 @@
+package server
+
+import (
+	"fmt"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	nfsclient "appliance/nfs/client"
+)
+
+// atEachRequest runs a test several times. Its fault happens at the host's first request after arm, then at the second, and so
+// on: once before the server gets the request, and once instead of the reply.
+func atEachRequest(t *testing.T, test func(r *rig, a *host, arm func(fault func()))) {
+	for n, reached := int64(0), true; reached; n++ {
+		reached = false
+		t.Run(fmt.Sprint(n), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newTimelessRig(t)
+				a, done := r.host("a"), make(chan struct{})
+				var left atomic.Int64
+				left.Store(n/2 + 1)
+				test(r, a, func(fault func()) {
+					a.mu.Lock()
+					defer a.mu.Unlock()
+					a.before = func([]byte) {
+						if left.Add(-1) != 0 {
+							return
+						}
+						a.deaf.Store(n%2 == 1)
+						time.AfterFunc(time.Millisecond, func() {
+							defer close(done)
+							a.deaf.Store(false)
+							fault()
+						})
+						if n%2 == 0 {
+							time.Sleep(2 * time.Millisecond)
+						}
+					}
+				})
+				if reached = left.Swap(0) <= 0; reached {
+					<-done
+				}
+			})
+		})
+	}
+}
+
+// A database keeps its files open and locked while its host gets the volume for itself and gives it back.
+func TestCrashWhileTheVolumeChangesHands(t *testing.T) {
+	atEachRequest(t, func(r *rig, a *host, arm func(func())) {
+		files := []*nfsclient.File{r.file(a.Client, "f"), r.file(a.Client, "removed")}
+		write := func(off uint64, s string) {
+			for _, f := range files {
+				r.lock(f, nil)
+				must(r.t, f.Write(holder, off, []byte(s)))
+			}
+		}
+		write(0, "aa")
+		must(r.t, a.Remove(never, nil, "removed"))
+		arm(r.crash)
+		a.take()
+		write(1, "b")
+		other := r.file(r.host("b").Client, "f")
+		r.lock(other, syscall.EAGAIN)
+		for _, f := range files {
+			got := make([]byte, 3)
+			if n, err := f.Read(holder, 0, got); string(got[:n]) != "ab" {
+				r.t.Errorf("the file has %q, %v", got[:n], err)
+			}
+			must(r.t, f.Commit(holder))
+		}
+		must(r.t, files[0].Unlock(holder, "o", whole))
+		r.lock(other, nil)
+	})
+}
+
+// A host is unmounted while it asks for the volume.
+func TestCloseWhileTakingTheVolume(t *testing.T) {
+	atEachRequest(t, func(r *rig, a *host, arm func(func())) {
+		r.file(a.Client, "f")
+		arm(func() {
+			hangs := time.AfterFunc(time.Minute, func() { panic("Close hangs") })
+			defer hangs.Stop()
+			a.Close()
+		})
+		a.Take()
+		time.Sleep(time.Second)
+	})
+}
