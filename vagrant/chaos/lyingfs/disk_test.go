@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -226,5 +227,30 @@ func BenchmarkDisk(b *testing.B) {
 			}
 		})
 		f.Close()
+	}
+}
+
+func TestLargeReadsAreNotLogged(t *testing.T) {
+	logged, err := os.Create(t.TempDir() + "/log")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer logged.Close()
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(logged)
+	point, _ := lying(t)
+	data, err := unix.Mmap(-1, 0, 2<<20, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE) // is aligned
+	if err = errors.Join(err, os.WriteFile(point+"/f", data, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Munmap(data)
+	f, err := os.OpenFile(point+"/f", os.O_RDONLY|syscall.O_DIRECT, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	_, err = io.ReadFull(f, data)
+	if text, _ := os.ReadFile(logged.Name()); err != nil || len(text) > 0 {
+		t.Errorf("%v, log: %s", err, text)
 	}
 }

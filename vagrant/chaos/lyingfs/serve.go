@@ -51,7 +51,8 @@ func mount(root, point string, d *disk) (*fuse.Server, error) {
 	t := attrTime
 	server, err := fs.Mount(point, top, &fs.Options{AttrTimeout: &t, EntryTimeout: &t, NullPermissions: true,
 		MountOptions: fuse.MountOptions{AllowOther: true, Options: []string{"default_permissions"}, FsName: "lying", Name: "lying",
-			MaxWrite: 1 << 20, DirectMountStrict: true, DirectMountFlags: unix.MS_NOSUID | unix.MS_NODEV, DisableXAttrs: true}})
+			MaxWrite: 1 << 20, DirectMountStrict: true, DirectMountFlags: unix.MS_NOSUID | unix.MS_NODEV, DisableXAttrs: true,
+			DisableSplice: true}}) // the largest reads do not fit a pipe, and go-fuse would log each
 	if err != nil {
 		return nil, fmt.Errorf("lying disk at %s: %w: the kernel needs FUSE", point, err)
 	}
