@@ -29,7 +29,7 @@ const (
 	ringSize     = 64 << 20              // bytes written and not durable
 	maxUnsynced  = 16 << 20              // from then on changes are made durable
 	maxQueued    = 4 << 20               // changes without data
-	takeInterval = 10 * time.Second      // between a recall and the next attempt to get the volume
+	takeInterval = time.Second           // between a recall and the next attempt to get the volume
 	tellTime     = 10 * time.Second      // for Config.Shared; later the server might take the volume back
 )
 
@@ -515,6 +515,11 @@ func (c *Client) giveBack(d *delegation) {
 	d.clean()
 	c.own.Store(nil)
 	c.returned.Store(time.Now().UnixNano())
+	c.wg.Go(func() { // the other client may only have looked at the volume
+		if c.sleep(Caller{}, takeInterval) == nil {
+			c.tryTake()
+		}
+	})
 	close(d.over)
 	c.cfg.Log.Info("volume is shared with other hosts")
 }

@@ -90,3 +90,16 @@ func TestCloseWhileTakingTheVolume(t *testing.T) {
 		time.Sleep(time.Second)
 	})
 }
+
+// `appliance volumes ls` is such a visitor. Databases that map their files hardly work until their host has the volume again.
+func TestAloneSoonAfterAVisitor(t *testing.T) {
+	alone(t, func(r *rig, a *host) {
+		visitor := r.host("b")
+		_, _, err := visitor.Readdir(never, nil, 0)
+		must(r.t, err)
+		visitor.Close()
+		if time.Sleep(2 * time.Second); a.Exclusive() == 0 {
+			r.t.Error("the volume is still shared")
+		}
+	})
+}
