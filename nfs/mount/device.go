@@ -2,6 +2,7 @@ package mount
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
 	"log/slog"
 	"os"
@@ -229,11 +230,21 @@ func (d *device) interrupt(unique uint64) bool {
 
 // drop makes the kernel drop cached data of an inode; n is 0 for all after off. It may wait for requests that use the data.
 func (d *device) drop(ino uint64, off, n int64) {
-	message := struct {
-		fuse.OutHeader
-		fuse.NotifyInvalInodeOut
-	}{fuse.OutHeader{Status: -fuse.NOTIFY_INVAL_INODE}, fuse.NotifyInvalInodeOut{Ino: ino, Off: off, Length: n}}
-	message.OutHeader.Length = uint32(unsafe.Sizeof(message))
-	b := unsafe.Slice((*byte)(unsafe.Pointer(&message)), message.OutHeader.Length)
+	d.notify(fuse.NOTIFY_INVAL_INODE, fuse.NotifyInvalInodeOut{Ino: ino, Off: off, Length: n})
+}
+
+// extend tells the kernel that a file has at least this size. It takes that only with data.
+func (d *device) extend(ino, size uint64, last byte) {
+	d.notify(fuse.NOTIFY_STORE_CACHE, fuse.NotifyStoreOut{Nodeid: ino, Offset: size - 1, Size: 1}, last)
+}
+
+// notify sends a message about an inode. The kernel then ignores the attributes in replies to its running requests.
+func (d *device) notify(kind int32, body any, data ...byte) {
+	head := fuse.OutHeader{Status: -kind}
+	head.Length = uint32(binary.Size(head) + binary.Size(body) + len(data))
+	var b []byte
+	for _, part := range []any{head, body, data} {
+		b, _ = binary.Append(b, binary.NativeEndian, part) // all have a fixed size
+	}
 	_ = d.conn.Control(func(fd uintptr) { _, _ = syscall.Write(int(fd), b) }) // fails if the kernel does not know the inode any more
 }

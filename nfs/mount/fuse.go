@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -20,6 +21,8 @@ import (
 type fileSystem struct {
 	c      *client.Client
 	kernel *device // for messages to it
+
+	changes atomic.Uint64 // counts the requests that may have changed a size, see size.go
 
 	mu     sync.Mutex
 	root   proto.Attr // last attributes of the root from the server
@@ -37,6 +40,7 @@ type node struct {
 	lookups uint64
 	file    *client.File // while it is open; guarded by fileSystem.mu
 	opens   int
+	size    knownSize
 	setuid  bool       // its last known mode has setuidBits
 	cached  int        // opens whose data the kernel caches
 	period  uint64     // for which that data is valid, see client.Exclusive
@@ -110,7 +114,7 @@ func (fs *fileSystem) enter(a *proto.Attr, out *fuse.EntryOut) {
 	fs.mu.Lock()
 	n := fs.nodes[a.Fileid]
 	if n == nil {
-		n = &node{fh: a.FH}
+		n = &node{fh: a.FH, size: knownSize{bytes: a.Size}}
 		fs.nodes[a.Fileid] = n
 	}
 	n.setuid = setuidBits(a.Mode) != 0
@@ -160,6 +164,7 @@ func (fs *fileSystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name stri
 	if !ok {
 		return fuse.Status(syscall.ESTALE)
 	}
+	asked := fs.changes.Load()
 	a, err := fs.lookup(wait(cancel, h), h.Pid, dir, name)
 	if st := statusIn(h.NodeId, err); st == fuse.ENOENT && fs.valid() > 0 {
 		out.SetEntryTimeout(fs.valid()) // the kernel keeps that there is none
@@ -167,6 +172,7 @@ func (fs *fileSystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name stri
 	} else if err != nil {
 		return st
 	}
+	fs.announce(cancel, h, &a, asked)
 	fs.enter(&a, out)
 	return fuse.OK
 }
@@ -178,6 +184,7 @@ func (fs *fileSystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *f
 	}
 	var a proto.Attr
 	var err error
+	asked := fs.changes.Load()
 	if in.NodeId == fuse.FUSE_ROOT_ID {
 		a, err = fs.rootAttr()
 	} else {
@@ -188,6 +195,7 @@ func (fs *fileSystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *f
 	} else if err != nil {
 		return st
 	}
+	fs.announce(cancel, &in.InHeader, &a, asked)
 	fs.noteMode(&a)
 	fill(&a, &out.Attr)
 	out.SetTimeout(fs.valid())
@@ -243,6 +251,9 @@ func (fs *fileSystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *f
 	by := wait(cancel, &in.InHeader)
 	if in.Valid&fuse.FATTR_LOCKOWNER != 0 {
 		by.Owners = []string{recordOwner(in.LockOwner)}
+	}
+	if in.Valid&fuse.FATTR_SIZE != 0 {
+		defer fs.resized(fs.resizing(in.NodeId, in.Size, true))
 	}
 	a, err := fs.c.Setattr(by, fh, f, setAttr(in))
 	if err != nil {

@@ -153,6 +153,7 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 			return 0, status(err)
 		}
 	}
+	defer fs.resized(fs.resizing(h.ino, in.Offset+uint64(len(data)), false))
 	var err error
 	paged := in.WriteFlags&fuse.WRITE_CACHE != 0
 	if !paged && in.Flags&syscall.O_APPEND != 0 {
@@ -182,6 +183,7 @@ func (fs *fileSystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fu
 	case in.Mode != 0:
 		return fuse.Status(syscall.EOPNOTSUPP)
 	}
+	defer fs.resized(fs.resizing(h.ino, in.Offset+in.Length, false))
 	return status(h.f.Allocate(h.asAny(wait(cancel, &in.InHeader)), in.Offset, in.Length))
 }
 

@@ -1,0 +1,63 @@
+package mount
+
+import (
+	"appliance/nfs/proto"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+)
+
+// If another host makes a cached file longer, the kernel still has zeros after the old end. And it misses the new size if
+// data is dropped while it asks, see notify: a program would append in the middle of the file, even under a lock.
+
+// knownSize is the size that a file has for the kernel. Guarded by fileSystem.mu.
+type knownSize struct {
+	bytes    uint64
+	changing int    // requests of this host that may change it
+	changed  uint64 // fileSystem.changes after the last one
+}
+
+// resizing is called before a request that may make a file end at end, or later unless cut. resized must follow.
+func (fs *fileSystem) resizing(ino, end uint64, cut bool) *knownSize {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	n := fs.nodes[ino]
+	if n == nil {
+		return new(knownSize)
+	}
+	if n.size.changing++; cut || end > n.size.bytes {
+		n.size.bytes = end
+	}
+	return &n.size
+}
+
+func (fs *fileSystem) resized(s *knownSize) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	s.changing--
+	s.changed = fs.changes.Add(1)
+}
+
+// announce is called before a reply with attributes, which were requested when fileSystem.changes was asked. It never acts
+// on changes of this host: its programs may use the new bytes already.
+func (fs *fileSystem) announce(cancel <-chan struct{}, h *fuse.InHeader, a *proto.Attr, asked uint64) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	n := fs.nodes[a.Fileid]
+	current := func() bool { return n != nil && n.size.changing == 0 && n.size.changed <= asked }
+	if current() && n.cached > 0 && a.Size > n.size.bytes && fs.c.Exclusive() == 0 {
+		f, old := n.file, int64(n.size.bytes)
+		fs.mu.Unlock()
+		fs.kernel.drop(a.Fileid, old, 0)
+		var last [1]byte
+		got, _ := f.Read(wait(cancel, h), a.Size-1, last[:]) // nothing if it was truncated or closed meanwhile
+		if fs.mu.Lock(); got == 1 && current() && a.Size > n.size.bytes {
+			fs.mu.Unlock()
+			fs.kernel.extend(a.Fileid, a.Size, last[0])
+			fs.kernel.drop(a.Fileid, old, 0) // that byte
+			fs.mu.Lock()
+		}
+	}
+	if current() {
+		n.size.bytes = a.Size
+	}
+}
