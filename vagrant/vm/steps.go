@@ -30,7 +30,8 @@ func (t *test) kernelClient(ctx context.Context, g *guest) error {
 
 // fuseClient runs some of them with FUSE, whose features and messages depend on the kernel's version.
 func (t *test) fuseClient(ctx context.Context, g *guest) error {
-	const some = "TestPOSIX|TestAnyNameIsUsable|TestCallsWithoutARequestOfTheirOwn|TestKillWhileServerAway|TestSignalsEndAWriterWhileServerAway"
+	const some = "TestPOSIX|TestAnyNameIsUsable|TestCallsWithoutARequestOfTheirOwn|TestKillWhileServerAway|TestSignalsEndAWriterWhileServerAway|" +
+		"TestFollowingWhatAnotherHostAppends|TestEndOfAFileUnderALock|TestAnotherHostCutsWhatWasWritten"
 	out, err := g.run(ctx, "cd /tmp && CI=true /vagrant/bin/mount.test -test.v -test.timeout 10m -test.parallel 1 -test.run '^("+some+")$'")
 	if err != nil {
 		return fmt.Errorf("tests of FUSE: %w", err)
@@ -312,7 +313,7 @@ func (t *test) restart(ctx context.Context, g *guest, end, back step) error {
 	case <-time.After(5 * time.Minute):
 		return fmt.Errorf("%s does not shut down: see %s", g.name, g.t.file(g.name+".log"))
 	}
-	t.say("%s: %s, in %.0f s", g.name, end.what, time.Since(began).Seconds())
+	t.say("%s: %s after %.0f s", g.name, end.what, time.Since(began).Seconds())
 	if err := g.start(); err != nil {
 		return err
 	}
