@@ -219,6 +219,7 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 
 // Position returns the end of the log of this node's copy. For a short time after that the copy does not change. It fails
 // if the disk could not serve the volume, or has not answered when ctx ends; one goroutine for each volume goes on waiting then.
+// A copy that cannot be opened is listed by Damaged, and tried again after some seconds.
 func (s *Server) Position(ctx context.Context, name string) (store.Position, error) {
 	if !volumeName.MatchString(name) {
 		return store.Position{}, badName(name)

@@ -72,7 +72,7 @@ func replay(dir string, lsn uint64, apply func(*Record) error) (last uint64, err
 			return apply(r)
 		})
 		if errors.Is(err, errTorn) && i+1 == len(segs) && last < tail {
-			break
+			break // the records after the damage stay on disk
 		}
 		if errors.Is(err, errTorn) && (i+1 == len(segs) || s.last == last) {
 			err = truncate(s.path, end)

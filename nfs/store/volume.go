@@ -85,7 +85,7 @@ type Volume struct {
 }
 
 // Open loads the volume in dir, or creates an empty one. It replays the log and removes an
-// incomplete last record.
+// incomplete last record. It fails if the volume is in use, or its log lacks records that are known to have been durable.
 func Open(dir string, o Options) (*Volume, error) {
 	o = o.withDefaults()
 	for _, d := range []string{dir, filepath.Join(dir, "data")} {

@@ -4,6 +4,7 @@ package durable
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -87,8 +88,8 @@ func SyncDir(path string) error {
 // SyncFile makes a file and its name durable, which another program may have written. A file system that cannot sync,
 // such as a read-only image, is no error.
 func SyncFile(path string) error {
-	err := errors.Join(SyncDir(path), SyncDir(filepath.Dir(path)))
-	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EROFS) {
+	err := cmp.Or(SyncDir(path), SyncDir(filepath.Dir(path)))
+	if errors.Is(err, unix.EINVAL) { // not EROFS: that comes from one that has stopped after an error
 		return nil
 	}
 	return err

@@ -20,6 +20,7 @@ type PoweredDisk struct {
 }
 
 // NewPoweredDisk returns an empty one of size bytes. It is an ext4, or what TEST_FILE_SYSTEM names, such as xfs.
+// It needs root, and is removed with the test. An error, also of its methods, ends the test.
 func NewPoweredDisk(t testing.TB, size int64) *PoweredDisk {
 	t.Helper()
 	d := &PoweredDisk{t: t, image: filepath.Join(Disk(t, "50%"), "image"), Dir: t.TempDir()}

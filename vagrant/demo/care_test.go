@@ -17,16 +17,16 @@ import (
 	"appliance/raft/needs"
 )
 
+// repository is where a machine of a lab has backups.
+const repository = "/var/lib/appliance/elsewhere"
+
 // TestCareOfVolumes does to Notejam's volume what an operator does: it moves it, upgrades and stops its master,
 // returns to a snapshot, clones and resizes it, and makes a backup. The master of another backup crashes, and so
 // does a mount. Then all machines are lost, and one command brings the notes back on another one.
 func TestCareOfVolumes(t *testing.T) {
 	t.Parallel()
 	needs.Root(t)
-	const (
-		volume     = appName + "-" + envTest
-		repository = "/var/lib/appliance/elsewhere"
-	)
+	const volume = appName + "-" + envTest
 	password, large := filepath.Join(t.TempDir(), "password"), filepath.Join(t.TempDir(), "large")
 	for file, text := range map[string]string{password: "correct horse\n", large: strings.Repeat("x", 3<<20)} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {

@@ -20,10 +20,7 @@ import (
 func TestPowerFailure(t *testing.T) {
 	t.Parallel()
 	needs.Root(t)
-	const (
-		volume     = appName + "-" + envTest
-		repository = "/var/lib/appliance/elsewhere"
-	)
+	const volume = appName + "-" + envTest
 	c, fail := newPoweredCare(t, "mm1", "mm2", "mm3")
 	fail()
 	c.must("build", c.o.App)
