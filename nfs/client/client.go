@@ -80,6 +80,7 @@ type Client struct {
 	commitDue atomic.Bool  // see commitSoon
 
 	leases dirLeases
+	data   dataVersion
 
 	// mode is held for reading by each operation, and for writing while the client gets the volume for itself or
 	// gives it back. It is the first of all locks.
@@ -90,7 +91,7 @@ type Client struct {
 	ring     ring                       // of the present delegation; guarded by its mu
 	synced   inodes                     // files that were synced since they were removed or truncated last
 	unsaved  inodes                     // files and directories with lost changes that nobody has heard of yet
-	periods  atomic.Uint64              // number of delegations until now
+	periods  atomic.Uint64              // number of delegations and data versions until now
 	returned atomic.Int64               // time of the last return, in nanoseconds since the epoch
 }
 

@@ -198,6 +198,7 @@ func (c *Client) take() error {
 	}
 	c.ring.release(c.ring.head) // a lost delegation may have left something
 	d.data = &c.ring
+	c.data.forget()
 	d.period = c.periods.Add(1)
 	c.own.Store(d)
 	c.wg.Go(d.stream)

@@ -49,11 +49,14 @@ func (c *Client) noteAttr(r *results, asked ticket, fh []byte) (a proto.Attr, er
 }
 
 // Statfs returns the volume's space. It asks the server, also during a delegation.
-func (c *Client) Statfs(by Caller) (proto.Attr, error) {
+func (c *Client) Statfs(by Caller) (proto.Attr, error) { return c.rootAttr(by, proto.FSAttrs) }
+
+// rootAttr asks the server, also during a delegation.
+func (c *Client) rootAttr(by Caller, want proto.Bitmap) (proto.Attr, error) {
 	var a proto.Attr
 	err := c.do(by, request{func(o *ops) {
 		o.putfh(nil)
-		o.getattr(proto.FSAttrs)
+		o.getattr(want)
 	}, func(r *results) (err error) {
 		if err = r.putfh(); err == nil {
 			a, err = r.attr()

@@ -1,11 +1,18 @@
 package mount
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"testing"
 	"time"
+	"unsafe"
+
+	"appliance/nfs/proto"
+	"appliance/raft/needs"
 
 	"golang.org/x/sys/unix"
 )
@@ -16,13 +23,8 @@ func cachedAndOther(t *testing.T) (cached, other *os.File) {
 	v := newVolume(t)
 	dir := v.mount(1)
 	v.alone(1)
-	cached, err := os.Create(dir + "/log")
-	must(t, err)
-	t.Cleanup(func() { cached.Close() })
-	other, err = os.OpenFile(v.mount(2)+"/log", os.O_RDWR, 0)
-	must(t, err)
-	t.Cleanup(func() { other.Close() })
-	return cached, other
+	cached = openReadWrite(t, dir+"/log")
+	return cached, openReadWrite(t, v.mount(2)+"/log")
 }
 
 func TestFollowingWhatAnotherHostAppends(t *testing.T) {
@@ -65,4 +67,137 @@ func TestAnotherHostCutsWhatWasWritten(t *testing.T) {
 	if end, err := cached.Seek(0, io.SeekEnd); end != 6 {
 		t.Errorf("it ends at %d: %v", end, err)
 	}
+}
+
+// besideAReader returns the mounts of a host that has no delegation, and of one that is not expected to write.
+func besideAReader(t *testing.T) (dir, other string) {
+	t.Parallel()
+	v := newVolume(t)
+	other = v.mount(readingHost)
+	return v.mount(1), other
+}
+
+// mappedAndWritten changes one page through a map and with write(2) at the same time, as databases with a mapped header do.
+const mappedAndWritten = `
+import mmap, os, sys
+fd = os.open(sys.argv[1], os.O_CREAT | os.O_RDWR)
+os.ftruncate(fd, 4096)
+m = mmap.mmap(fd, 4096)
+if (child := os.fork()) == 0:
+    while True: m[0] = 1
+try:
+    for i in range(1, 300): os.pwrite(fd, b"w", i)
+finally:
+    os.kill(child, 9)
+    os.wait()
+m.flush()
+`
+
+func TestMappedAndWrittenBesideAReader(t *testing.T) {
+	python := needs.Tool(t, "python3", "python3")
+	dir, other := besideAReader(t)
+	cmd := exec.Command(python, "-c", mappedAndWritten, dir+"/file")
+	cmd.Stderr = t.Output()
+	must(t, cmd.Run())
+	if got, err := os.ReadFile(other + "/file"); bytes.Count(got, []byte("w")) != 299 {
+		t.Errorf("%d of 299 writes are in the file, %v", bytes.Count(got, []byte("w")), err)
+	}
+}
+
+// staysCached reports whether the kernel keeps the first page of a file after a read.
+func staysCached(t *testing.T, f *os.File) bool {
+	t.Helper()
+	m, err := unix.Mmap(int(f.Fd()), 0, 1, unix.PROT_READ, unix.MAP_SHARED)
+	must(t, err)
+	defer unix.Munmap(m)
+	first(t, f)
+	time.Sleep(2 * proto.DataVersionPoll)
+	var resident byte
+	if _, _, errno := unix.Syscall(unix.SYS_MINCORE, uintptr(unsafe.Pointer(&m[0])), 1, uintptr(unsafe.Pointer(&resident))); errno != 0 {
+		t.Fatal(errno)
+	}
+	return resident&1 != 0
+}
+
+func first(t *testing.T, f *os.File) byte {
+	t.Helper()
+	var b [1]byte
+	_, err := f.ReadAt(b[:], 0)
+	must(t, err)
+	return b[0]
+}
+
+func openReadWrite(t *testing.T, path string) *os.File {
+	t.Helper()
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o644)
+	must(t, err)
+	t.Cleanup(func() { f.Close() })
+	return f
+}
+
+func TestDataIsCachedWhileNoOtherHostWrites(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	dir := v.mount(1)
+	v.alone(1)
+	want := func(when string, f *os.File, cached bool) {
+		t.Helper()
+		soon(t, when, func() error {
+			if staysCached(t, f) != cached {
+				return fmt.Errorf("cached: %t", !cached)
+			}
+			return nil
+		})
+	}
+	early := openReadWrite(t, dir+"/early")
+	must(t, early.Truncate(4096))
+	v.mount(readingHost)
+	late := openReadWrite(t, dir+"/late")
+	must(t, late.Truncate(4096))
+	want("open before a reader came", early, true)
+	want("opened beside a reader", late, true)
+	writer := v.mount(2)
+	want("beside a writer", late, false)
+	must(t, Unmount(t.Context(), v.spec(2).StateDir, writer))
+	want("after the writer", late, true)
+}
+
+// The reader stands for `appliance volumes cp` here, which may write.
+func TestCachedDataFollowsAnUnexpectedWrite(t *testing.T) {
+	dir, other := besideAReader(t)
+	there, value := openReadWrite(t, other+"/f"), byte(0)
+	write := func() {
+		value++
+		_, err := there.WriteAt(bytes.Repeat([]byte{value}, 4096), 0)
+		must(t, err)
+	}
+	check := func(when string, f *os.File) {
+		if got := first(t, f); got != value {
+			t.Fatalf("%s: %d instead of %d", when, got, value)
+		}
+	}
+	reopen := func() {
+		write()
+		f := openReadWrite(t, dir+"/f")
+		check("after an open", f)
+		must(t, f.Close())
+	}
+	for range 20 {
+		reopen()
+	}
+	here := openReadWrite(t, dir+"/f")
+	for range 20 {
+		reopen()
+		write()
+		must(t, lock(here, unix.F_RDLCK))
+		check("under a lock", here)
+		must(t, lock(here, unix.F_UNLCK))
+	}
+	write()
+	soon(t, "without either", func() error {
+		if first(t, here) != value {
+			return errors.New("old data")
+		}
+		return nil
+	})
 }

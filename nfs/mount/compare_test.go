@@ -230,17 +230,19 @@ func BenchmarkCopies(b *testing.B) {
 	compare(b, measures, twoCopies, []string{"alone", "on-two", "on-three"}, dirs)
 }
 
-// BenchmarkVolume compares a volume that one host uses, and one that two use, with a directory of the same disk.
+// BenchmarkVolume compares volumes with a directory of the same disk: one that one host uses, one to which two may write,
+// and one that the second host only reads.
 func BenchmarkVolume(b *testing.B) {
-	shared := newVolume(b)
-	dirs := []string{b.TempDir(), newVolume(b).mount(1), shared.mount(1)}
+	shared, read := newVolume(b), newVolume(b)
+	read.mount(readingHost)
+	dirs := []string{b.TempDir(), newVolume(b).mount(1), shared.mount(1), read.mount(1)}
 	if _, err := os.Stat(shared.mount(2) + "/none"); !errors.Is(err, os.ErrNotExist) {
 		b.Fatal(err)
 	}
 	if err := os.Chmod(filepath.Dir(dirs[0]), 0o755); err != nil { // initdb does not run as root
 		b.Fatal(err)
 	}
-	compare(b, allMeasures(), oneWriter, []string{"directory", "one-host", "two-hosts"}, dirs)
+	compare(b, allMeasures(), oneWriter, []string{"directory", "one-host", "two-hosts", "with-reader"}, dirs)
 }
 
 // BenchmarkVolumeOnBusyMachine is BenchmarkVolume for small requests of one host, while other programs use all processors.

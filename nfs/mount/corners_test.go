@@ -17,15 +17,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// aloneAndShared runs a test in a volume that one host has for itself, and in one that two use.
+// aloneAndShared runs a test in a volume that one host has for itself, in one that another host reads, and in one that
+// two write to.
 func aloneAndShared(t *testing.T, test func(t *testing.T, dir string)) {
 	t.Parallel()
-	for name, shared := range map[string]bool{"alone": false, "shared": true} {
+	for name, other := range map[string]int{"alone": 0, "read": readingHost, "shared": 2} {
 		t.Run(name, func(t *testing.T) {
 			v := newVolume(t)
 			dir := v.mount(1)
-			if v.alone(1); shared {
-				must(t, os.WriteFile(v.mount(2)+"/other", nil, 0o644))
+			if v.alone(1); other != 0 {
+				must(t, os.WriteFile(v.mount(other)+"/other", nil, 0o644))
 			}
 			test(t, dir)
 		})

@@ -112,12 +112,14 @@ func TestSecondHostComes(t *testing.T) {
 // again. Another host must find the same in both.
 func TestAloneLikeADirectory(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(4) {
+	for seed := range uint64(5) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			v := newVolume(t)
 			w := walker{rand: rand.New(rand.NewPCG(seed, 1)), dirs: []string{v.mount(1), t.TempDir()}}
-			v.alone(1)
+			if v.alone(1); seed == 4 {
+				v.mount(readingHost) // data is cached without a delegation
+			}
 			for range 4 {
 				for range 300 {
 					w.step(t)

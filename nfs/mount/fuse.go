@@ -15,12 +15,13 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// fileSystem translates the kernel's FUSE requests to the NFSv4.1 client. While other hosts may use the
+// fileSystem translates the kernel's FUSE requests to the NFSv4.1 client. While other hosts may write to the
 // volume, the kernel caches nothing (timeouts of zero, direct I/O), so that hosts see each other's changes, such
 // as a new journal file, at once. See cache.go for the time when none does.
 type fileSystem struct {
 	c      *client.Client
-	kernel *device // for messages to it
+	kernel *device       // for messages to it
+	wake   chan struct{} // for followPeriods
 
 	changes atomic.Uint64 // counts the requests that may have changed a size, see size.go
 
@@ -41,9 +42,8 @@ type node struct {
 	file    *client.File // while it is open; guarded by fileSystem.mu
 	opens   int
 	size    knownSize
+	data    cachedData
 	setuid  bool       // its last known mode has setuidBits
-	cached  int        // opens whose data the kernel caches
-	period  uint64     // for which that data is valid, see client.Exclusive
 	last    *fuse.Attr // of what can be open without keeping its inode: a directory, pipe or socket
 
 	locks map[string]*handle // by owner: where it has set its last record lock
@@ -69,7 +69,7 @@ type handle struct {
 }
 
 func newFileSystem(c *client.Client, root proto.Attr) *fileSystem {
-	return &fileSystem{c: c, root: root,
+	return &fileSystem{c: c, root: root, wake: make(chan struct{}, 1),
 		nodes: map[uint64]*node{fuse.FUSE_ROOT_ID: {lookups: 1}}, open: map[uint64]*handle{}, retries: map[uint32]*retry{}}
 }
 

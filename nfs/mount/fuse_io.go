@@ -22,7 +22,7 @@ func (fs *fileSystem) add(h *handle) uint64 {
 		n.file = h.f
 		n.opens++
 		if h.flags&fuse.FOPEN_DIRECT_IO == 0 {
-			n.cached++
+			n.data.opens++
 		}
 	}
 	return fs.nextFH
@@ -44,7 +44,7 @@ func (fs *fileSystem) take(fh uint64) *handle {
 	}
 	if n := fs.nodes[h.ino]; n != nil {
 		if h.flags&fuse.FOPEN_DIRECT_IO == 0 {
-			n.cached--
+			n.data.opens--
 		}
 		if n.opens--; n.opens == 0 {
 			n.file = nil
@@ -101,7 +101,7 @@ func (fs *fileSystem) Create(cancel <-chan struct{}, in *fuse.CreateIn, name str
 		return st
 	}
 	fs.enter(&a, &out.EntryOut)
-	out.Fh, out.OpenFlags = fs.opened(newHandle(a.Fileid, f, in.Flags))
+	out.Fh, out.OpenFlags = fs.opened(wait(cancel, &in.InHeader), newHandle(a.Fileid, f, in.Flags))
 	return fuse.OK
 }
 
@@ -114,7 +114,7 @@ func (fs *fileSystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Op
 	if err != nil {
 		return fs.statusOfNode(&in.InHeader, err)
 	}
-	out.Fh, out.OpenFlags = fs.opened(newHandle(in.NodeId, f, in.Flags))
+	out.Fh, out.OpenFlags = fs.opened(wait(cancel, &in.InHeader), newHandle(in.NodeId, f, in.Flags))
 	return fuse.OK
 }
 
@@ -353,7 +353,7 @@ func (fs *fileSystem) setLock(cancel <-chan struct{}, in *fuse.LkIn, lock func(*
 	}
 	err := lock(h.f, w, owner, r)
 	if err == nil {
-		fs.locked(h)
+		fs.locked(w, h)
 	}
 	return status(err)
 }

@@ -137,9 +137,13 @@ func (v *volume) later(n int) (mount func() string) {
 	}
 }
 
+// readingHost is the number of a host that the server does not expect to write.
+const readingHost = 99
+
 func serverOptions() server.Options {
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	o := server.Options{Log: log, Lease: 5 * time.Second, Grace: 10 * time.Second, Reserve: 8 << 20, Checkpoint: 8 << 20}
+	o.Writes = func(_, node string) bool { return node != fmt.Sprint("node-", readingHost) }
 	if os.Getenv(benchEnv) != "" {
 		o.Checkpoint = 0
 	}

@@ -44,7 +44,7 @@ func (fs *fileSystem) announce(cancel <-chan struct{}, h *fuse.InHeader, a *prot
 	defer fs.mu.Unlock()
 	n := fs.nodes[a.Fileid]
 	current := func() bool { return n != nil && n.size.changing == 0 && n.size.changed <= asked }
-	if current() && n.cached > 0 && a.Size > n.size.bytes && fs.c.Exclusive() == 0 {
+	if current() && n.data.opens > 0 && a.Size > n.size.bytes && fs.c.Exclusive() == 0 {
 		f, old := n.file, int64(n.size.bytes)
 		fs.mu.Unlock()
 		fs.kernel.drop(a.Fileid, old, 0)

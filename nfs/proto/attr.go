@@ -2,6 +2,7 @@ package proto
 
 import (
 	"strconv"
+	"time"
 
 	"appliance/nfs/xdr"
 )
@@ -67,6 +68,13 @@ const (
 // AttrDirLease is an extension, which the server does not list as supported. A GETATTR of a directory asks for a lease with
 // it. If the reply has it, no other client changes the directory for so many microseconds from the request on.
 const AttrDirLease = 95
+
+// AttrDataVersion is an extension like AttrDirLease: a number of 64 bits that changes whenever another client has changed
+// the data of any file, and is never given again. It is 0 while programs on other hosts may write.
+const AttrDataVersion = 94
+
+// DataVersionPoll is how often a client asks for AttrDataVersion while it uses cached data.
+const DataVersionPoll = 250 * time.Millisecond
 
 // Bitmap is a set of attribute numbers below 96.
 type Bitmap [3]uint32

@@ -22,6 +22,7 @@ type Attr struct {
 	MaxRead, MaxWrite      uint64
 	Lease                  uint32
 	DirLease               time.Duration // see AttrDirLease; 0: none
+	DataVersion            uint64        // see AttrDataVersion
 }
 
 // FileAttrs are the attributes that the client requests for every file.
@@ -31,13 +32,13 @@ var FileAttrs = Bits(AttrType, AttrChange, AttrSize, AttrFH, AttrFileid, AttrMod
 // FSAttrs are the attributes that the client requests for statfs.
 var FSAttrs = Bits(AttrFilesAvail, AttrFilesFree, AttrFilesTotal, AttrSpaceAvail, AttrSpaceFree, AttrSpaceTotal)
 
-// DecodeAttr reads a fattr4 with attributes of FileAttrs, FSAttrs, leases and transfer limits.
+// DecodeAttr reads a fattr4 with attributes of FileAttrs, FSAttrs, leases, the data version and transfer limits.
 func DecodeAttr(d *xdr.Decoder) (a Attr) {
 	m, unknown := DecodeBitmap(d)
 	b := xdr.NewDecoder(d.Opaque(MaxAttrs))
 	known := FileAttrs
 	for _, n := range []int{AttrFilesAvail, AttrFilesFree, AttrFilesTotal, AttrSpaceAvail, AttrSpaceFree,
-		AttrSpaceTotal, AttrLease, AttrDirLease, AttrMaxRead, AttrMaxWrite} {
+		AttrSpaceTotal, AttrLease, AttrDirLease, AttrDataVersion, AttrMaxRead, AttrMaxWrite} {
 		known.Set(n)
 	}
 	if unknown || !m.Not(known).Empty() {
@@ -67,6 +68,8 @@ func (a *Attr) decodeOne(b *xdr.Decoder, n int) {
 		a.Lease = b.U32()
 	case AttrDirLease:
 		a.DirLease = time.Duration(b.U32()) * time.Microsecond
+	case AttrDataVersion:
+		a.DataVersion = b.U64()
 	case AttrFH:
 		a.FH = append([]byte(nil), b.Opaque(MaxFH)...)
 	case AttrFileid:

@@ -50,6 +50,7 @@ type export struct {
 	oldSess  []proto.SessionID
 	conns    map[*conn]bool
 	closed   bool
+	versions dataVersions
 
 	delegation atomic.Pointer[delegation] // changed with mu held; nil: there is none
 	awaited    atomic.Bool                // the client that had one before a restart may continue with it

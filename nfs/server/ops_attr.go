@@ -85,6 +85,8 @@ func (c *compound) encodeOne(e *xdr.Encoder, n int, a store.Attr, u store.Usage)
 		e.U64(u.Free)
 	case proto.AttrSpaceTotal:
 		e.U64(u.Total)
+	case proto.AttrDataVersion:
+		e.U64(c.x.dataVersion(c.client))
 	case proto.AttrSpaceUsed:
 		e.U64(c.x.vol.Used(a))
 	default:
@@ -140,6 +142,9 @@ func opGetattr(c *compound) proto.Status {
 	have := want.And(supported)
 	if want.Has(proto.AttrDirLease) && c.leaseDir(a) {
 		have.Set(proto.AttrDirLease)
+	}
+	if want.Has(proto.AttrDataVersion) {
+		have.Set(proto.AttrDataVersion)
 	}
 	c.encodeAll(a, have)
 	return proto.OK
@@ -200,6 +205,9 @@ func opSetattr(c *compound) proto.Status {
 			return st
 		}
 		defer c.awaitLeases(changeOf{in: a})()
+		if set.Mask.Has(proto.AttrSize) {
+			defer c.changedData()
+		}
 		lsn, err := c.x.vol.SetAttr(c.cur, set, c.currentOrigin())
 		for c.x.vol.Mend(err) {
 			lsn, err = c.x.vol.SetAttr(c.cur, set, c.currentOrigin())

@@ -332,6 +332,7 @@ func opReclaimComplete(c *compound) proto.Status {
 	if oneFS {
 		return proto.OK
 	}
+	c.x.awaitNotice(c.client)
 	c.x.mu.Lock()
 	defer c.x.mu.Unlock()
 	if c.client.reclaimed {

@@ -58,6 +58,9 @@ type Options struct {
 	// Users returns which nodes currently use a volume, by the newest state; nil: no restriction.
 	// Other nodes are fenced before the next connection is admitted.
 	Users func(volume string) (uses func(node string) bool)
+	// Writes returns whether programs on a node may write to a volume; nil: on all. It restricts nobody, but decides
+	// whether other nodes cache data. It must not block.
+	Writes func(volume, node string) bool
 	// Copies returns what the primary of a volume needs to keep copies of it. Then a volume is served after
 	// Lead only. nil: all volumes are served from the start, and have no copies.
 	Copies func(volume string) copies.Config

@@ -35,6 +35,8 @@ type client struct {
 	seen      time.Time
 	reclaimed bool // sent RECLAIM_COMPLETE
 	late      bool // could not reclaim a file
+
+	dataVersion uint64 // 0: it gets a new one
 }
 
 type session struct {

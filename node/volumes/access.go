@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"appliance/nfs/rpc"
@@ -30,12 +31,23 @@ func (v *Service) users(identity string) func(node string) bool {
 	}
 }
 
+// writes reports whether a live task on the node may write to the volume.
+func (v *Service) writes(identity, node string) bool {
+	return !v.current.Load() || slices.ContainsFunc(claims(v.Store.Snapshot(), identity, node), func(c model.Claim) bool { return !c.ReadOnly })
+}
+
 // claimed reports whether a live task on the node mounts the volume, and
-// whether as its only writer. A removed volume has no users.
+// whether as its only writer.
 func claimed(snap *state.Snapshot, identity, node string) (uses, onlyWriter bool) {
+	all := claims(snap, identity, node)
+	return len(all) > 0, slices.ContainsFunc(all, func(c model.Claim) bool { return c.OneWriter })
+}
+
+// claims returns those of the node's live tasks on the volume. A removed volume has none.
+func claims(snap *state.Snapshot, identity, node string) (out []model.Claim) {
 	vol := identified(snap, identity)
 	if vol == nil {
-		return false, false
+		return nil
 	}
 	for t := range state.Tasks.By(snap, "node", node) {
 		if !t.Live() {
@@ -43,11 +55,11 @@ func claimed(snap *state.Snapshot, identity, node string) (uses, onlyWriter bool
 		}
 		for _, claim := range command.Claims(snap, t) {
 			if claim.Volume == vol.Name {
-				uses, onlyWriter = true, onlyWriter || claim.OneWriter
+				out = append(out, claim)
 			}
 		}
 	}
-	return uses, onlyWriter
+	return out
 }
 
 // authorize admits a node to a volume that is served here if the node belongs

@@ -106,6 +106,12 @@ func TestVolumesAreForNodesWithATaskThatMountsThem(t *testing.T) {
 	if uses := v.users("t"); uses("id-ms1") || !uses("id-ms2") {
 		t.Error("the volume does not belong to the second node")
 	}
+	c.Deploy(model.AppSpec{ID: "/test/dump", Instances: 1, Volumes: []model.VolumeMount{{Name: "t", Path: "/data", ReadOnly: true}}})
+	c.Run("dump.1", "/test/dump", "ms1")
+	if v.writes("t", "id-ms1") || !v.writes("t", "id-ms2") {
+		t.Error("the second node is not the only one that writes")
+	}
+	c.Observe("dump.1", model.TaskKilled, nil)
 
 	// After a start the state may be old: a single writer has to wait for the
 	// newest one.
