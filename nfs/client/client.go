@@ -79,8 +79,8 @@ type Client struct {
 	pending   atomic.Int64 // bytes written and not committed
 	commitDue atomic.Bool  // see commitSoon
 
-	leases dirLeases
-	data   dataVersion
+	leases   dirLeases
+	versions dataVersions
 
 	// mode is held for reading by each operation, and for writing while the client gets the volume for itself or
 	// gives it back. It is the first of all locks.
@@ -91,7 +91,7 @@ type Client struct {
 	ring     ring                       // of the present delegation; guarded by its mu
 	synced   inodes                     // files that were synced since they were removed or truncated last
 	unsaved  inodes                     // files and directories with lost changes that nobody has heard of yet
-	periods  atomic.Uint64              // number of delegations and data versions until now
+	periods  atomic.Uint64              // number of delegations until now
 	returned atomic.Int64               // time of the last return, in nanoseconds since the epoch
 }
 

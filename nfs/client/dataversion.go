@@ -10,47 +10,41 @@ import (
 // sharedTime is how long a client assumes that other hosts still write. So they cost it one request a second at most.
 const sharedTime = time.Second
 
-// dataVersion is the last proto.AttrDataVersion that a client has got.
-type dataVersion struct {
+// dataVersions is what a client remembers of proto.AttrDataVersion.
+type dataVersions struct {
 	mu      sync.Mutex
-	version uint64
-	period  uint64    // a new one for each change of version, also back to an old one: replies may pass each other
-	refused time.Time // when it was 0
+	refused time.Time         // when the server last gave none
+	kept    proto.DataVersion // of the delegation with the number period
+	period  uint64
 }
 
-// DataPeriod is like Exclusive, but only for the data of files: between two calls with the same result no other client has
-// changed any. It is 0 if programs on other hosts may write, and after an error. Without a delegation it asks the server,
-// and a caller that keeps data must repeat it after proto.DataVersionPoll.
-func (c *Client) DataPeriod(by Caller) uint64 {
-	if period := c.Exclusive(); period != 0 {
-		return period
+// DataVersion tells whether cached data is still valid. It is zero after an error, too. During a delegation it asks the
+// server only once. Without one, a caller that keeps data must repeat it after proto.DataVersionPoll.
+func (c *Client) DataVersion(by Caller) proto.DataVersion {
+	vs, period, d := &c.versions, c.Exclusive(), c.own.Load()
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	if period != 0 && period == vs.period {
+		return vs.kept
 	}
-	v := &c.data
-	v.mu.Lock()
-	shared := time.Since(v.refused) < sharedTime
-	v.mu.Unlock()
-	if shared {
-		return 0
+	if period == 0 && time.Since(vs.refused) < sharedTime || d != nil && closed(d.lost) {
+		return proto.DataVersion{}
 	}
+	vs.mu.Unlock()
 	a, err := c.rootAttr(by, proto.Bits(proto.AttrDataVersion))
-	if err != nil {
-		return 0
+	vs.mu.Lock()
+	switch {
+	case err != nil:
+	case period != 0 && period == c.Exclusive():
+		if vs.period != period {
+			vs.period, vs.kept, vs.refused = period, a.DataVersion, time.Time{}
+		}
+		if vs.kept.Open == 0 { // as from an older server; the numbers of others begin at a random one
+			vs.kept = proto.DataVersion{All: period, Open: period}
+		}
+		return vs.kept
+	case a.DataVersion.Open == 0:
+		vs.refused = time.Now()
 	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if a.DataVersion != v.version {
-		v.version, v.period = a.DataVersion, c.periods.Add(1)
-	}
-	if a.DataVersion == 0 {
-		v.refused = time.Now()
-		return 0
-	}
-	return v.period
-}
-
-// forget is called when a delegation begins. If that is lost, data changes without a new version.
-func (v *dataVersion) forget() {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.version, v.refused = 0, time.Time{}
+	return a.DataVersion
 }

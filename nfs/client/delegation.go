@@ -198,7 +198,6 @@ func (c *Client) take() error {
 	}
 	c.ring.release(c.ring.head) // a lost delegation may have left something
 	d.data = &c.ring
-	c.data.forget()
 	d.period = c.periods.Add(1)
 	c.own.Store(d)
 	c.wg.Go(d.stream)
@@ -208,6 +207,7 @@ func (c *Client) take() error {
 			c.cfg.Log.Debug("open file was not closed on the server", "err", err)
 		}
 	}
+	c.DataVersion(by) // so that no open has to wait for it
 	c.cfg.Log.Info("volume is used by this host alone")
 	return nil
 }

@@ -96,7 +96,7 @@ func runApplet(ready *os.File) error {
 	fmt.Fprint(ready, "ok")
 	ready.Close()
 	log.Info("volume mounted")
-	go fs.followPeriods()
+	go fs.followVersions()
 	go unmountOnTerm(s.Target, log)
 	go trim.Program(context.Background()) // the mount uses little of the program
 	go func() {

@@ -1,6 +1,8 @@
 package mount
 
 import (
+	"context"
+	"os"
 	"time"
 
 	"appliance/nfs/client"
@@ -12,20 +14,41 @@ import (
 // While this host has the volume for itself, the kernel keeps names and attributes for a moment. When another client
 // wants to use the volume, this one waits until they have expired.
 //
-// The kernel keeps data while no other host writes, until client.DataPeriod changes. Files that are open when such a
+// The kernel keeps data while no other host writes, until its proto.DataVersion changes. Files that are open when such a
 // host comes are the only ones with cached data afterwards, since the kernel can change that only when a file is
 // opened. They are treated like files of a kernel's NFS client: the cached data is dropped whenever a lock is acquired,
 // and shortly after each use.
 
-// dropAfter is long enough for a reply to arrive, so that its data can be dropped.
-const dropAfter = time.Millisecond
+const (
+	dropAfter  = time.Millisecond       // long enough for a reply to arrive, so that its data can be dropped
+	askTime    = 5 * time.Second        // for a data version; less than the lease, after which others may get this host's locks
+	repairTime = 2 * time.Second        // for a drop before the reply to a write
+	lockedTime = 250 * time.Millisecond // the same, if that write may have locked a page
+)
 
 // cachedData describes what the kernel has of a file. Guarded by fileSystem.mu.
 type cachedData struct {
-	opens    int    // whose data it caches
-	period   uint64 // in which the data is valid; 0: it is dropped after each use
-	dropping int    // calls of refresh that run: there may still be data of an earlier period
-	outdated bool   // see outdate
+	used     bool              // it may have data
+	opens    int               // whose data it caches
+	version  proto.DataVersion // of the data; zero: it is dropped after each use
+	dropping int               // calls of drop that run: there may still be data of an earlier version
+	due      int               // ranges that forget has yet to drop
+	outdated bool              // see outdate
+	refill
+}
+
+// refill is what may have happened to the pages of a write that is on its way, see repair.
+type refill struct {
+	dropped  bool   // some were
+	from, to uint64 // include all that were read since then
+}
+
+// noWrite is called at a moment when no write is on its way.
+func (d *cachedData) noWrite() { d.refill = refill{dropped: d.dropping > 0 || d.due > 0} }
+
+// current reports whether the data of an open file needs no drop.
+func (d *cachedData) current(now proto.DataVersion) bool {
+	return d.version.Open == now.Open && d.dropping == 0 && (now.Open != 0 || d.due == 0)
 }
 
 // valid is how long the kernel may keep a name or attributes.
@@ -39,66 +62,80 @@ func (fs *fileSystem) valid() time.Duration {
 // opened returns a new FUSE file handle, and what the reply to open tells the kernel about its data. Appending is never
 // cached: the kernel would divide long lines, and those of another host could come between the parts.
 func (fs *fileSystem) opened(by client.Caller, h *handle) (fh uint64, flags uint32) {
-	var period uint64
+	var now proto.DataVersion
 	if !h.app {
-		period = fs.c.DataPeriod(by)
+		now = fs.c.DataVersion(by)
 	}
-	if period != 0 {
-		fs.refresh(h.ino, period) // for those who have it open already
-	}
+	fh = fs.add(h)
 	fs.mu.Lock()
-	if n := fs.nodes[h.ino]; period == 0 || n == nil {
-		h.flags = fuse.FOPEN_DIRECT_IO
-	} else if n.data.period == period && n.data.dropping == 0 && !n.data.outdated {
-		h.flags = fuse.FOPEN_KEEP_CACHE
-	} else {
-		n.data.period, n.data.outdated = period, false // without flags the kernel drops what it has
+	defer fs.mu.Unlock()
+	n := fs.nodes[h.ino]
+	if h.flags = fuse.FOPEN_DIRECT_IO; n == nil {
+		return fh, h.flags
 	}
-	fs.mu.Unlock()
-	if fh = fs.add(h); period != 0 && fs.c.Exclusive() != period {
+	d := &n.data
+	old := d.used && (d.outdated || !d.current(now) || d.opens == 0 && d.version != now)
+	if d.used = true; now.Open == 0 {
+		return fh, h.flags
+	}
+	h.flags = fuse.FOPEN_KEEP_CACHE // the kernel would drop data only after the reply, when others may use it already
+	d.opens++
+	d.version, d.outdated, fs.cached[h.ino] = now, false, d
+	if old {
+		fs.drop(h.ino, d)
+	}
+	if d.opens == 1 {
+		d.noWrite()
+	}
+	if fs.c.Exclusive() == 0 {
 		fs.watch()
 	}
 	return fh, h.flags
 }
 
-// refresh drops the cached data of an open file, unless it is valid in a period.
-func (fs *fileSystem) refresh(ino, period uint64) {
-	fs.mu.Lock()
-	defer fs.mu.Unlock()
-	n := fs.nodes[ino]
-	if n == nil || n.data.opens == 0 || period != 0 && n.data.period == period && n.data.dropping == 0 {
-		return
-	}
-	n.data.period = period
-	n.data.dropping++
+// drop drops all data of a file. Called with mu held, which it releases meanwhile.
+func (fs *fileSystem) drop(ino uint64, d *cachedData) {
+	d.dropping++
+	d.dropped = true
 	fs.mu.Unlock()
 	fs.kernel.drop(ino, 0, 0)
 	fs.mu.Lock()
-	n.data.dropping--
+	d.dropping--
 }
 
-// cachedFiles returns the periods of open files whose data the kernel caches, by inode.
-func (fs *fileSystem) cachedFiles() map[uint64]uint64 {
+// refresh drops the data of all open files that is not current. It reports whether any is cached.
+func (fs *fileSystem) refresh(by client.Caller) bool {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	periods := map[uint64]uint64{}
-	for _, h := range fs.open {
-		if n := fs.nodes[h.ino]; n != nil && n.data.opens > 0 {
-			periods[h.ino] = n.data.period
+	if len(fs.cached) == 0 {
+		return false
+	}
+	fs.mu.Unlock()
+	now := fs.c.DataVersion(by)
+	fs.mu.Lock()
+	for ino, d := range fs.cached {
+		if !d.current(now) {
+			d.version = now
+			fs.drop(ino, d)
 		}
 	}
-	return periods
+	return true
 }
 
-// shared drops all cached data, before another client uses the volume.
+// poll is refresh, which drops all data if the server does not answer.
+func (fs *fileSystem) poll() bool {
+	ctx, cancel := context.WithTimeout(context.Background(), askTime)
+	defer cancel()
+	return fs.refresh(client.Caller{C: ctx.Done()})
+}
+
+// shared is called before another client uses the volume.
 func (fs *fileSystem) shared() {
-	for ino := range fs.cachedFiles() {
-		fs.refresh(ino, 0)
-	}
+	fs.poll()
 	fs.watch()
 }
 
-// watch wakes followPeriods.
+// watch wakes followVersions.
 func (fs *fileSystem) watch() {
 	select {
 	case fs.wake <- struct{}{}:
@@ -106,42 +143,91 @@ func (fs *fileSystem) watch() {
 	}
 }
 
-// followPeriods drops the data of open files when its period is over, until the file system is unmounted. It sleeps during a
+// followVersions drops the data of open files when its version has ended, until the file system is unmounted. It sleeps during a
 // delegation, and while no such file is open.
-func (fs *fileSystem) followPeriods() {
+func (fs *fileSystem) followVersions() {
 	for {
 		select {
 		case <-fs.wake:
 		case <-fs.kernel.ended:
 			return
 		}
-		if len(fs.cachedFiles()) == 0 {
-			continue
-		}
-		now := fs.c.DataPeriod(client.Caller{C: fs.kernel.ended})
-		for ino, period := range fs.cachedFiles() {
-			if period != now {
-				fs.refresh(ino, now)
-			}
-		}
-		if now == 0 || now != fs.c.Exclusive() {
+		fs.following.Store(true)
+		for alone := fs.c.Exclusive() != 0; fs.poll() && !alone; alone = fs.c.Exclusive() != 0 {
 			time.Sleep(proto.DataVersionPoll)
-			fs.watch()
 		}
+		fs.following.Store(false)
 	}
 }
 
 // forget drops the data of a request that is being answered, if the kernel must not keep it. paged says that the request
 // is for its page cache, as with mmap(2), also if the handle is direct: then it has locked these pages until the reply.
 func (fs *fileSystem) forget(h *handle, off uint64, n int, paged bool) {
-	direct, data := h.flags&fuse.FOPEN_DIRECT_IO != 0, fs.cached(h.ino)
-	if n == 0 || data.opens == 0 || !direct && data.period != 0 {
+	direct := h.flags&fuse.FOPEN_DIRECT_IO != 0
+	fs.mu.Lock()
+	d := fs.cached[h.ino]
+	if n == 0 || d == nil || !direct && d.version.Open != 0 {
+		fs.mu.Unlock()
 		return
 	}
+	d.due++
+	fs.mu.Unlock()
 	if direct && !paged {
 		fs.kernel.drop(h.ino, int64(off), int64(n))
 	}
-	time.AfterFunc(dropAfter, func() { fs.kernel.drop(h.ino, int64(off), int64(n)) })
+	time.AfterFunc(dropAfter, func() {
+		fs.kernel.drop(h.ino, int64(off), int64(n))
+		fs.mu.Lock()
+		defer fs.mu.Unlock()
+		d.due--
+	})
+}
+
+// filling is called before data is read for the page cache.
+func (fs *fileSystem) filling(ino, off uint64, n int) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	if d := fs.cached[ino]; d != nil && (d.dropped || d.version.Open == 0) {
+		if d.to == 0 {
+			d.from = off
+		}
+		d.from, d.to = min(d.from, off), max(d.to, off+uint64(n))
+	}
+}
+
+// repair is called before the reply to a write(2) through the page cache, of which a file has one at a time. The kernel has
+// changed its pages before the request. If they were dropped and read again meanwhile, they have the old data.
+//
+// If the write ends in a page that was not cached, that is locked until the reply. It is not known whether it was, so the
+// wait is short. Without a version that is the usual case, and this page is left to forget.
+func (fs *fileSystem) repair(ino, off, end uint64) {
+	page, limit := uint64(os.Getpagesize()), repairTime
+	fs.mu.Lock()
+	d := fs.cached[ino]
+	if d.version.Open == 0 {
+		end -= end % page
+	}
+	off, end = max(off, d.from), min(end, d.to)
+	d.noWrite()
+	fs.mu.Unlock()
+	if off >= end {
+		return
+	}
+	if end%page != 0 {
+		limit = lockedTime
+	}
+	done := make(chan struct{})
+	go func() { // ends after the reply at the latest
+		fs.kernel.drop(ino, int64(off), int64(end-off))
+		close(done)
+	}()
+	select {
+	case <-done:
+	case <-time.After(limit):
+		fs.mu.Lock()
+		d.dropped = true // it may hit the next write
+		fs.mu.Unlock()
+	}
 }
 
 // outdate has the next open drop the cached data of a file. Before Linux 6.6 a direct write does not change it.
@@ -153,18 +239,14 @@ func (fs *fileSystem) outdate(ino uint64) {
 	}
 }
 
-func (fs *fileSystem) cached(ino uint64) cachedData {
+// locked is called when a lock was acquired: what other clients wrote before must be visible now, in any file.
+func (fs *fileSystem) locked(by client.Caller, h *handle) {
+	if fs.c.Exclusive() != 0 && !fs.following.Load() || !fs.refresh(by) {
+		return
+	}
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	if n := fs.nodes[ino]; n != nil {
-		return n.data
-	}
-	return cachedData{}
-}
-
-// locked is called when a lock was acquired: what other clients wrote before must be visible now.
-func (fs *fileSystem) locked(by client.Caller, h *handle) {
-	if fs.cached(h.ino).opens > 0 {
-		fs.refresh(h.ino, fs.c.DataPeriod(by))
+	if d := fs.cached[h.ino]; d != nil && d.version.Open == 0 {
+		fs.drop(h.ino, d) // also pages that it has without a request, as after a truncation
 	}
 }

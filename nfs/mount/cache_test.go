@@ -2,11 +2,13 @@ package mount
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
+	"sync"
 	"testing"
 	"time"
 	"unsafe"
@@ -200,4 +202,84 @@ func TestCachedDataFollowsAnUnexpectedWrite(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// withAnotherWriter runs a test with two files that are cached on one host, and the same on another: one that the server
+// does not expect to write, and one that has come later.
+func withAnotherWriter(t *testing.T, test func(t *testing.T, here, there [2]*os.File)) {
+	t.Parallel()
+	open := func(t *testing.T, dir string) [2]*os.File {
+		return [2]*os.File{openReadWrite(t, dir+"/data"), openReadWrite(t, dir+"/lock")}
+	}
+	for name, other := range map[string]int{"unexpected": readingHost, "later": 2} {
+		t.Run(name, func(t *testing.T) {
+			v := newVolume(t)
+			here := open(t, v.mount(1))
+			must(t, here[0].Truncate(4096))
+			test(t, here, open(t, v.mount(other)))
+		})
+	}
+}
+
+func TestLockOfOneFileGuardsAnother(t *testing.T) {
+	withAnotherWriter(t, func(t *testing.T, here, there [2]*os.File) {
+		for i := range byte(200) {
+			files := [][2]*os.File{here, there}[i%2]
+			must(t, lock(files[1], unix.F_WRLCK))
+			if got := first(t, files[0]); got != i {
+				t.Fatalf("the counter is %d, not %d", got, i)
+			}
+			_, err := files[0].WriteAt([]byte{i + 1}, 0)
+			must(t, errors.Join(err, lock(files[1], unix.F_UNLCK)))
+		}
+	})
+}
+
+func TestWriteIsReadBackWhileItsPageIsDroppedAndRead(t *testing.T) {
+	withAnotherWriter(t, func(t *testing.T, here, there [2]*os.File) {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		var others sync.WaitGroup
+		defer others.Wait()
+		defer cancel()
+		for _, disturb := range []func(){
+			func() { here[0].ReadAt(make([]byte, 1), 0) },
+			func() { there[1].WriteAt([]byte{1}, 0); lock(here[1], unix.F_RDLCK) },
+		} {
+			others.Go(func() {
+				for ctx.Err() == nil {
+					disturb()
+				}
+			})
+		}
+		for i := byte(0); ctx.Err() == nil; i++ {
+			_, err := here[0].WriteAt(bytes.Repeat([]byte{i}, os.Getpagesize()), 0)
+			if got := first(t, here[0]); got != i {
+				t.Fatalf("wrote %d and read %d, %v", i, got, err)
+			}
+		}
+	})
+}
+
+func TestChangedFileIsOpenedTwiceAtOnce(t *testing.T) {
+	dir, other := besideAReader(t)
+	const last = 4 << 20 // it takes a while to drop that much
+	there := openReadWrite(t, other+"/f")
+	for i := range byte(15) {
+		_, err := os.ReadFile(dir + "/f")
+		must(t, err)
+		_, err = there.WriteAt([]byte{i}, last)
+		must(t, errors.Join(err, there.Sync()))
+		var all sync.WaitGroup
+		for range 3 {
+			all.Go(func() {
+				f, _ := os.Open(dir + "/f") // an error shows in the read
+				defer f.Close()
+				var got [1]byte
+				if _, err := f.ReadAt(got[:], last); err != nil || got[0] != i {
+					t.Errorf("read %d instead of %d, %v", got[0], i, err)
+				}
+			})
+		}
+		all.Wait()
+	}
 }

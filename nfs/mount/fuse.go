@@ -21,14 +21,16 @@ import (
 type fileSystem struct {
 	c      *client.Client
 	kernel *device       // for messages to it
-	wake   chan struct{} // for followPeriods
+	wake   chan struct{} // for followVersions
 
-	changes atomic.Uint64 // counts the requests that may have changed a size, see size.go
+	changes   atomic.Uint64 // counts the requests that may have changed a size, see size.go
+	following atomic.Bool   // followVersions is awake: open files may have data from before a delegation
 
 	mu     sync.Mutex
 	root   proto.Attr // last attributes of the root from the server
 	nodes  map[uint64]*node
-	open   map[uint64]*handle // by FUSE file handle
+	open   map[uint64]*handle     // by FUSE file handle
+	cached map[uint64]*cachedData // of the nodes that have opens in it
 	nextFH uint64
 
 	retries map[uint32]*retry // by thread, see retry.go
@@ -69,7 +71,7 @@ type handle struct {
 }
 
 func newFileSystem(c *client.Client, root proto.Attr) *fileSystem {
-	return &fileSystem{c: c, root: root, wake: make(chan struct{}, 1),
+	return &fileSystem{c: c, root: root, wake: make(chan struct{}, 1), cached: map[uint64]*cachedData{},
 		nodes: map[uint64]*node{fuse.FUSE_ROOT_ID: {lookups: 1}}, open: map[uint64]*handle{}, retries: map[uint32]*retry{}}
 }
 

@@ -21,9 +21,6 @@ func (fs *fileSystem) add(h *handle) uint64 {
 	if n := fs.nodes[h.ino]; n != nil && h.f != nil {
 		n.file = h.f
 		n.opens++
-		if h.flags&fuse.FOPEN_DIRECT_IO == 0 {
-			n.data.opens++
-		}
 	}
 	return fs.nextFH
 }
@@ -44,7 +41,9 @@ func (fs *fileSystem) take(fh uint64) *handle {
 	}
 	if n := fs.nodes[h.ino]; n != nil {
 		if h.flags&fuse.FOPEN_DIRECT_IO == 0 {
-			n.data.opens--
+			if n.data.opens--; n.data.opens == 0 {
+				delete(fs.cached, h.ino)
+			}
 		}
 		if n.opens--; n.opens == 0 {
 			n.file = nil
@@ -128,6 +127,7 @@ func (fs *fileSystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) 
 		by = h.as(by, in.LockOwner)
 	} else {
 		by = h.asAny(by)
+		fs.filling(h.ino, in.Offset, len(buf))
 	}
 	n, err := h.f.Read(by, in.Offset, buf)
 	if err != nil {
@@ -169,6 +169,8 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 	}
 	if h.flags&fuse.FOPEN_DIRECT_IO != 0 {
 		fs.outdate(h.ino)
+	} else if !paged {
+		fs.repair(h.ino, in.Offset, in.Offset+uint64(len(data)))
 	}
 	fs.forget(h, in.Offset, len(data), paged)
 	return uint32(len(data)), fuse.OK

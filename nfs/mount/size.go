@@ -27,6 +27,9 @@ func (fs *fileSystem) resizing(ino, end uint64, cut bool) *knownSize {
 	if n.size.changing++; cut || end > n.size.bytes {
 		n.size.bytes = end
 	}
+	if cut {
+		n.data.noWrite()
+	}
 	return &n.size
 }
 

@@ -69,9 +69,15 @@ const (
 // it. If the reply has it, no other client changes the directory for so many microseconds from the request on.
 const AttrDirLease = 95
 
-// AttrDataVersion is an extension like AttrDirLease: a number of 64 bits that changes whenever another client has changed
-// the data of any file, and is never given again. It is 0 while programs on other hosts may write.
+// AttrDataVersion is an extension like AttrDirLease, with a DataVersion.
 const AttrDataVersion = 94
+
+// DataVersion tells a client whether others have changed the data of files. No number returns after it was replaced. Both
+// are 0 while programs on other hosts may write.
+type DataVersion struct {
+	All  uint64 // is replaced after a change of any file
+	Open uint64 // only of one that the client has open
+}
 
 // DataVersionPoll is how often a client asks for AttrDataVersion while it uses cached data.
 const DataVersionPoll = 250 * time.Millisecond

@@ -22,7 +22,7 @@ type Attr struct {
 	MaxRead, MaxWrite      uint64
 	Lease                  uint32
 	DirLease               time.Duration // see AttrDirLease; 0: none
-	DataVersion            uint64        // see AttrDataVersion
+	DataVersion            DataVersion
 }
 
 // FileAttrs are the attributes that the client requests for every file.
@@ -69,7 +69,7 @@ func (a *Attr) decodeOne(b *xdr.Decoder, n int) {
 	case AttrDirLease:
 		a.DirLease = time.Duration(b.U32()) * time.Microsecond
 	case AttrDataVersion:
-		a.DataVersion = b.U64()
+		a.DataVersion = DataVersion{All: b.U64(), Open: b.U64()}
 	case AttrFH:
 		a.FH = append([]byte(nil), b.Opaque(MaxFH)...)
 	case AttrFileid:

@@ -1,9 +1,11 @@
 package server
 
 import (
+	"cmp"
 	"time"
 
 	"appliance/nfs/proto"
+	"appliance/nfs/store"
 )
 
 // A client without a delegation may still cache the data of files while no other host writes (see DESIGN.md, Data versions).
@@ -19,21 +21,19 @@ type dataVersions struct {
 }
 
 // dataVersion returns proto.AttrDataVersion. cl is nil for a request from before a restart.
-func (x *export) dataVersion(cl *client) uint64 {
+func (x *export) dataVersion(cl *client) proto.DataVersion {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if cl == nil || x.owners[cl.owner] != cl || x.awaited.Load() {
-		return 0
+		return proto.DataVersion{}
 	}
 	for _, owner := range x.vol.Clients() { // also those that have not returned after a restart
 		if owner != cl.owner && x.writes(ownerNode(owner)) {
-			return 0
+			return proto.DataVersion{}
 		}
 	}
-	if cl.dataVersion == 0 {
-		x.nextID++
-		cl.dataVersion = x.nextID
-	}
+	x.nextID++
+	cl.dataVersion = proto.DataVersion{All: cmp.Or(cl.dataVersion.All, x.nextID), Open: cmp.Or(cl.dataVersion.Open, x.nextID)}
 	x.versions.given = time.Now()
 	return cl.dataVersion
 }
@@ -54,12 +54,19 @@ func (x *export) writes(node string) bool {
 }
 
 // changedData ends the data versions of other clients. It is called after the change, and before its reply.
-func (c *compound) changedData() {
+func (c *compound) changedData(ino store.Ino) {
 	c.x.mu.Lock()
 	defer c.x.mu.Unlock()
 	for _, other := range c.x.owners {
 		if other != c.client {
-			other.dataVersion = 0
+			other.dataVersion.All = 0
+		}
+	}
+	if f := c.x.files[ino]; f != nil {
+		for _, o := range f.opens {
+			if o.c != c.client {
+				o.c.dataVersion.Open = 0
+			}
 		}
 	}
 }

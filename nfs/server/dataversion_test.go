@@ -24,16 +24,33 @@ func TestEveryChangeOfDataEndsTheVersionsOfOthers(t *testing.T) {
 			"truncate": func(h *host) error { _, err := h.Setattr(never, attr.FH, nil, empty); return err },
 			"create":   func(h *host) error { _, _, err := h.Create(never, nil, "f", empty, false, [8]byte{}); return err },
 		} {
-			before := a.DataPeriod(never)
+			before := a.DataVersion(never)
 			must(t, change(a))
 			_, err := files[visitor].Read(never, 0, make([]byte, 1))
-			if now := a.DataPeriod(never); err != nil || now == 0 || now != before {
-				t.Errorf("after its own %s and a read of another: period %d, before %d, %v", name, now, before, err)
+			if now := a.DataVersion(never); err != nil || now.Open == 0 || now != before {
+				t.Errorf("after its own %s and a read of another: version %d, before %d, %v", name, now, before, err)
 			}
 			must(t, change(visitor))
-			if now := a.DataPeriod(never); now == 0 || now == before {
-				t.Errorf("after the %s of another: period %d, before %d", name, now, before)
+			if now := a.DataVersion(never); now.Open == 0 || now.Open == before.Open || now.All == before.All {
+				t.Errorf("after the %s of another: version %d, before %d", name, now, before)
 			}
+		}
+	})
+}
+
+// A database keeps its cache while `appliance volumes cp` brings another file.
+func TestOpenFilesKeepTheirVersionBesideAVisitor(t *testing.T) {
+	alone(t, func(r *rig, a *host) {
+		r.file(a.Client, "db")
+		before, visitor := a.DataVersion(never), r.host(Inside("cp"))
+		f := r.file(visitor.Client, "other")
+		must(r.t, f.Write(never, 0, []byte("x")))
+		must(r.t, f.Close(never))
+		during := a.DataVersion(never)
+		visitor.Close()
+		a.take()
+		if after := a.DataVersion(never); during.Open != before.Open || during.All == before.All || after != during {
+			r.t.Errorf("versions before, during and after: %d, %d, %d", before, during, after)
 		}
 	})
 }
@@ -44,11 +61,11 @@ func TestNoDataVersionBesideAWriter(t *testing.T) {
 		a, b, seen := r.host("a"), r.host("b"), map[uint64]bool{0: true}
 		want := func(when string, fresh bool) {
 			t.Helper()
-			period := a.DataPeriod(never)
-			if fresh && seen[period] || !fresh && period != 0 {
-				t.Errorf("%s: period %d, after %v", when, period, seen)
+			version := a.DataVersion(never).Open
+			if fresh && seen[version] || !fresh && version != 0 {
+				t.Errorf("%s: version %d, after %v", when, version, seen)
 			}
-			seen[period] = true
+			seen[version] = true
 		}
 		want("at first", true)
 		r.crash()

@@ -95,7 +95,7 @@ func (x *export) endDelegation(d *delegation, lost bool) {
 	d.table = nil
 	forget := x.vol.Forget
 	if lost {
-		forget = x.vol.Abandon
+		forget, d.c.dataVersion = x.vol.Abandon, proto.DataVersion{}
 	}
 	if err := errors.Join(x.vol.Undelegate(), forget(d.id), x.vol.Sync()); err != nil {
 		return // the volume has stopped

@@ -86,7 +86,9 @@ func (c *compound) encodeOne(e *xdr.Encoder, n int, a store.Attr, u store.Usage)
 	case proto.AttrSpaceTotal:
 		e.U64(u.Total)
 	case proto.AttrDataVersion:
-		e.U64(c.x.dataVersion(c.client))
+		v := c.x.dataVersion(c.client)
+		e.U64(v.All)
+		e.U64(v.Open)
 	case proto.AttrSpaceUsed:
 		e.U64(c.x.vol.Used(a))
 	default:
@@ -206,7 +208,7 @@ func opSetattr(c *compound) proto.Status {
 		}
 		defer c.awaitLeases(changeOf{in: a})()
 		if set.Mask.Has(proto.AttrSize) {
-			defer c.changedData()
+			defer c.changedData(c.cur)
 		}
 		lsn, err := c.x.vol.SetAttr(c.cur, set, c.currentOrigin())
 		for c.x.vol.Mend(err) {

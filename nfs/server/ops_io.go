@@ -158,7 +158,7 @@ func (c *compound) changeRange(change func(ino store.Ino, off, n uint64) (lsn ui
 	if st != proto.OK {
 		return st
 	}
-	defer c.changedData()
+	defer c.changedData(c.cur)
 	lsn, err := change(c.cur, off, n)
 	for c.x.vol.Mend(err) {
 		lsn, err = change(c.cur, off, n)
@@ -199,7 +199,7 @@ func opWrite(c *compound) proto.Status {
 		} else {
 			stable = proto.FileSync
 		}
-		defer c.changedData()
+		defer c.changedData(c.cur)
 		lsn, err := c.x.vol.Write(c.cur, off, data, stable != proto.Unstable, o)
 		for c.x.vol.Mend(err) {
 			lsn, err = c.x.vol.Write(c.cur, off, data, stable != proto.Unstable, o)

@@ -206,7 +206,7 @@ func (c *compound) truncateOnOpen(f store.Attr, a openArgs, created bool) proto.
 	if created || !a.create || a.how != proto.Unchecked || !a.set.Mask.Has(proto.AttrSize) || a.set.Size != 0 {
 		return proto.OK
 	}
-	defer c.changedData()
+	defer c.changedData(f.Ino)
 	lsn, err := c.x.vol.SetAttr(f.Ino, proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}, store.Origin{})
 	c.waitFor(lsn)
 	return c.fail(err)

@@ -36,7 +36,7 @@ type client struct {
 	reclaimed bool // sent RECLAIM_COMPLETE
 	late      bool // could not reclaim a file
 
-	dataVersion uint64 // 0: it gets a new one
+	dataVersion proto.DataVersion // it gets a new number for one that is 0
 }
 
 type session struct {
