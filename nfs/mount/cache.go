@@ -2,6 +2,7 @@ package mount
 
 import (
 	"context"
+	"math"
 	"os"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"appliance/nfs/proto"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sync/errgroup"
 )
 
 // While this host has the volume for itself, the kernel keeps names and attributes for a moment. When another client
@@ -20,10 +22,12 @@ import (
 // and shortly after each use.
 
 const (
-	dropAfter  = time.Millisecond       // long enough for a reply to arrive, so that its data can be dropped
-	askTime    = 5 * time.Second        // for a data version; less than the lease, after which others may get this host's locks
-	repairTime = 2 * time.Second        // for a drop before the reply to a write
-	lockedTime = 250 * time.Millisecond // the same, if that write may have locked a page
+	dropAfter  = time.Millisecond      // long enough for a reply to arrive, so that its data can be dropped
+	askTime    = 5 * time.Second       // for a data version; less than the lease, after which others may get this host's locks
+	repairTime = 2 * time.Second       // for a drop before the reply to a write
+	lockedTime = 50 * time.Millisecond // the same, if that write may have locked a page
+	maxFills   = 256                   // ranges of a file that are kept apart
+	maxDrops   = 32                    // files at a time; each needs a thread, and may wait for a server that is away
 )
 
 // cachedData describes what the kernel has of a file. Guarded by fileSystem.mu.
@@ -33,15 +37,19 @@ type cachedData struct {
 	version  proto.DataVersion // of the data; zero: it is dropped after each use
 	dropping int               // calls of drop that run: there may still be data of an earlier version
 	due      int               // ranges that forget has yet to drop
+	drops    uint64            // calls of dropRange until now
 	outdated bool              // see outdate
 	refill
 }
 
 // refill is what may have happened to the pages of a write that is on its way, see repair.
 type refill struct {
-	dropped  bool   // some were
-	from, to uint64 // include all that were read since then
+	dropped bool     // some were
+	fills   []filled // include all that were read since then, and are still cached
 }
+
+// filled is a range of pages that was read when cachedData.drops had that value.
+type filled struct{ from, to, drops uint64 }
 
 // noWrite is called at a moment when no write is on its way.
 func (d *cachedData) noWrite() { d.refill = refill{dropped: d.dropping > 0 || d.due > 0} }
@@ -82,6 +90,7 @@ func (fs *fileSystem) opened(by client.Caller, h *handle) (fh uint64, flags uint
 	d.opens++
 	d.version, d.outdated, fs.cached[h.ino] = now, false, d
 	if old {
+		d.dropping++
 		fs.drop(h.ino, d)
 	}
 	if d.opens == 1 {
@@ -93,33 +102,71 @@ func (fs *fileSystem) opened(by client.Caller, h *handle) (fh uint64, flags uint
 	return fh, h.flags
 }
 
-// drop drops all data of a file. Called with mu held, which it releases meanwhile.
+// drop drops all data of a file, after the caller has counted that in dropping. Called with mu held, which it releases meanwhile.
 func (fs *fileSystem) drop(ino uint64, d *cachedData) {
-	d.dropping++
-	d.dropped = true
-	fs.mu.Unlock()
-	fs.kernel.drop(ino, 0, 0)
-	fs.mu.Lock()
+	fs.dropRange(ino, d, 0, math.MaxInt64)
 	d.dropping--
+}
+
+// dropRange is drop for the pages of a range. The caller counts it in dropping or due.
+func (fs *fileSystem) dropRange(ino uint64, d *cachedData, off, end uint64) {
+	d.drops++
+	d.dropped = true
+	page, begun := uint64(os.Getpagesize()), d.drops
+	fs.mu.Unlock()
+	fs.kernel.drop(ino, int64(off), int64(end-off))
+	fs.mu.Lock()
+	off, end = off&^(page-1), (end+page-1)&^(page-1)
+	var left []filled
+	for _, f := range d.fills {
+		if f.drops >= begun {
+			left = append(left, f)
+			continue
+		}
+		if f.from < off {
+			left = append(left, filled{f.from, min(f.to, off), f.drops})
+		}
+		if f.to > end {
+			left = append(left, filled{max(f.from, end), f.to, f.drops})
+		}
+	}
+	d.fills = left
 }
 
 // refresh drops the data of all open files that is not current. It reports whether any is cached.
 func (fs *fileSystem) refresh(by client.Caller) bool {
 	fs.mu.Lock()
-	defer fs.mu.Unlock()
-	if len(fs.cached) == 0 {
+	none := len(fs.cached) == 0
+	fs.mu.Unlock()
+	if none {
 		return false
 	}
-	fs.mu.Unlock()
-	now := fs.c.DataVersion(by)
+	var all errgroup.Group
+	all.SetLimit(maxDrops)
+	for ino, d := range fs.replaceVersion(fs.c.DataVersion(by)) {
+		all.Go(func() error {
+			fs.mu.Lock()
+			defer fs.mu.Unlock()
+			fs.drop(ino, d)
+			return nil
+		})
+	}
+	_ = all.Wait() // there are no errors
+	return true
+}
+
+// replaceVersion returns the open files that were not current. The caller must drop them.
+func (fs *fileSystem) replaceVersion(now proto.DataVersion) map[uint64]*cachedData {
 	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	old := map[uint64]*cachedData{}
 	for ino, d := range fs.cached {
 		if !d.current(now) {
-			d.version = now
-			fs.drop(ino, d)
+			d.version, old[ino] = now, d
+			d.dropping++
 		}
 	}
-	return true
+	return old
 }
 
 // poll is refresh, which drops all data if the server does not answer.
@@ -171,14 +218,14 @@ func (fs *fileSystem) forget(h *handle, off uint64, n int, paged bool) {
 		return
 	}
 	d.due++
-	fs.mu.Unlock()
 	if direct && !paged {
-		fs.kernel.drop(h.ino, int64(off), int64(n))
+		fs.dropRange(h.ino, d, off, off+uint64(n))
 	}
+	fs.mu.Unlock()
 	time.AfterFunc(dropAfter, func() {
-		fs.kernel.drop(h.ino, int64(off), int64(n))
 		fs.mu.Lock()
 		defer fs.mu.Unlock()
+		fs.dropRange(h.ino, d, off, off+uint64(n))
 		d.due--
 	})
 }
@@ -188,10 +235,9 @@ func (fs *fileSystem) filling(ino, off uint64, n int) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	if d := fs.cached[ino]; d != nil && (d.dropped || d.version.Open == 0) {
-		if d.to == 0 {
-			d.from = off
+		if d.fills = append(d.fills, filled{off, off + uint64(n), d.drops}); len(d.fills) > maxFills {
+			d.fills = []filled{{0, math.MaxInt64, d.drops}}
 		}
-		d.from, d.to = min(d.from, off), max(d.to, off+uint64(n))
 	}
 }
 
@@ -204,16 +250,26 @@ func (fs *fileSystem) repair(ino, off, end uint64) {
 	page, limit := uint64(os.Getpagesize()), repairTime
 	fs.mu.Lock()
 	d := fs.cached[ino]
-	if d.version.Open == 0 {
-		end -= end % page
+	unlocked := end
+	if end%page != 0 || end-off < page { // the last page is written in part
+		unlocked = (end - 1) &^ (page - 1)
 	}
-	off, end = max(off, d.from), min(end, d.to)
+	if d.version.Open == 0 {
+		end = unlocked
+	}
+	from, to := end, off
+	for _, f := range d.fills {
+		if f.from < end && f.to > off {
+			from, to = min(from, f.from), max(to, f.to)
+		}
+	}
+	off, end = max(off, from), min(end, to)
 	d.noWrite()
 	fs.mu.Unlock()
 	if off >= end {
 		return
 	}
-	if end%page != 0 {
+	if end > unlocked {
 		limit = lockedTime
 	}
 	done := make(chan struct{})
@@ -247,6 +303,7 @@ func (fs *fileSystem) locked(by client.Caller, h *handle) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	if d := fs.cached[h.ino]; d != nil && d.version.Open == 0 {
+		d.dropping++
 		fs.drop(h.ino, d) // also pages that it has without a request, as after a truncation
 	}
 }

@@ -283,3 +283,19 @@ func TestChangedFileIsOpenedTwiceAtOnce(t *testing.T) {
 		all.Wait()
 	}
 }
+
+// The kernel keeps a page locked until the reply if it is written in part and was not cached.
+func TestWriteDoesNotWaitForItsOwnPage(t *testing.T) {
+	withAnotherWriter(t, func(t *testing.T, here, there [2]*os.File) {
+		for _, w := range [][2]int{{0, 100}, {4000, 96}, {4000, 200}, {100, 8192}} {
+			_, err := there[1].WriteAt([]byte{1}, 0)
+			must(t, errors.Join(err, lock(here[1], unix.F_RDLCK)))
+			first(t, here[0])
+			must(t, unix.Fadvise(int(here[0].Fd()), 0, 0, unix.FADV_DONTNEED))
+			begun := time.Now()
+			if _, err := here[0].WriteAt(make([]byte, w[1]), int64(w[0])); err != nil || time.Since(begun) >= repairTime {
+				t.Errorf("%d bytes at %d took %v, %v", w[1], w[0], time.Since(begun), err)
+			}
+		}
+	})
+}
