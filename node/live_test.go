@@ -137,7 +137,7 @@ func (l *live) listen() *live {
 	}
 	l.server.HandleHTTP(l.recovery.Fence.Handler(l.rpc))
 	if l.voter != nil {
-		l.server.HandleJoin(l.trust.Admission(l.members.Alive, l.recovery.Generation).Handler())
+		l.server.HandleJoin(l.trust.Admission(l.members.Alive, (&api.Server{Store: l.store}).OnlyOn, l.recovery.Generation).Handler())
 	}
 	l.run(part{"wire", func(ctx context.Context) error { return l.server.Run(ctx, ln) }})
 	return l

@@ -253,7 +253,7 @@ func (n *Node) open(ctx context.Context) error {
 	}
 	n.server.HandleHTTP(n.recovery.Fence.Handler(n.rpc))
 	if n.voter != nil {
-		n.server.HandleJoin(n.trust.Admission(n.members.Alive, n.recovery.Generation).Handler())
+		n.server.HandleJoin(n.trust.Admission(n.members.Alive, n.api.OnlyOn, n.recovery.Generation).Handler())
 	}
 	n.part("wire", func(ctx context.Context) error { return n.server.Run(ctx, ln) })
 	if n.before != nil {

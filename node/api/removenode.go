@@ -50,7 +50,7 @@ func (s *Server) mayRemove(ctx context.Context, n *model.Node, risk string) erro
 	if risk == RiskLoseLocalData {
 		return nil
 	}
-	if only := s.onlyOn(ctx, n.ID); len(only) > 0 {
+	if only := s.OnlyOn(ctx, n.ID); len(only) > 0 {
 		return model.Errorf(model.CodeDenied, "only node %s has the latest data of volume %s", n.Name, strings.Join(only, ", ")).
 			Because("a removed node cannot come back with its data").
 			Try("start it again; or, if it is lost for ever: appliance nodes rm %s --accept-risk=%s", n.Name, RiskLoseLocalData)
@@ -58,14 +58,15 @@ func (s *Server) mayRemove(ctx context.Context, n *model.Node, risk string) erro
 	return nil
 }
 
-// onlyOn returns the volumes whose latest data only a node that is down has. If it is still the primary, or that
-// cannot serve the volume, the other masters are asked: nobody has recorded it if they have lost their copies since.
-func (s *Server) onlyOn(ctx context.Context, node string) []string {
+// OnlyOn returns the volumes whose latest data only a node that is down has. If it is still the primary, or that
+// does not say that it serves the volume, the other masters are asked: nobody has recorded it if they have lost their copies since.
+func (s *Server) OnlyOn(ctx context.Context, node string) []string {
 	snap := s.Store.Snapshot()
 	only := state.OnlyCopies(snap, node, func(string) bool { return true })
 	status := sync.OnceValue(func() map[string]model.VolumeStatus { return s.Volumes.Status(ctx) })
+	served := func(v *model.Volume) bool { got, ok := status()[v.Identity()]; return ok && got.Failed == "" }
 	for v := range state.Volumes.All(snap) {
-		unserved := v.Primary == node || slices.Contains(v.InSync, node) && status()[v.Identity()].Failed != ""
+		unserved := v.Primary == node || slices.Contains(v.InSync, node) && !served(v)
 		has := func(id string) bool { return id != node && s.Cluster.Alive(id) && s.Volumes.HasCopy(ctx, v, id) == nil }
 		if unserved && !slices.Contains(only, v.Name) && !slices.ContainsFunc(v.InSync, has) {
 			only = append(only, v.Name)

@@ -50,6 +50,10 @@ func TestRemoveNode(t *testing.T) {
 		{name: "a primary whose copy is gone, risk accepted", node: "ms2", prepare: copyOn("id-mm3"), risk: "?accept-risk=" + api.RiskLoseLocalData, status: 200},
 		{name: "a copy of a volume that is served", node: "ms2", prepare: copyOf(""), status: 200},
 		{name: "a copy whose primary has lost its data", node: "ms2", prepare: copyOf("its data is gone"), status: 403, says: "volume data"},
+		{name: "a copy whose primary has not opened the volume yet", node: "ms2", status: 403, says: "volume data", prepare: func(h *fixture) {
+			copyOf("")(h)
+			h.server.Volumes = reported{}
+		}},
 		{name: "a primary whose copy can take over", node: "ms2", prepare: copyOn("id-mm2"), status: 200},
 		{name: "the only copy, risk accepted", node: "ms2", prepare: onlyCopy, risk: "?accept-risk=" + api.RiskLoseLocalData, status: 200},
 		{name: "the only copy, with another risk accepted", node: "ms2", prepare: onlyCopy, risk: "?accept-risk=yes", status: 403, says: "volume data"},

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"net/http"
-	"slices"
 	"strings"
 	"time"
 
@@ -141,13 +140,15 @@ type Admission struct {
 	sync     func(context.Context) error
 	masters  func() []string
 	alive    func(id string) bool
+	onlyOn   func(ctx context.Context, id string) []string
 	// generation of the log, which new masters save.
 	generation config.Generation
 }
 
-// Admission returns the handler with which machines join through this master.
-func (k *Keeper) Admission(alive func(id string) bool, g config.Generation) *Admission {
-	return &Admission{ca: k.ca, gossip: k.GossipKeys, store: k.Store, proposer: k.Proposer, sync: k.Sync, masters: k.Masters, alive: alive, generation: g}
+// Admission returns the handler with which machines join through this master. onlyOn names the volumes whose latest
+// data only a node that is down has.
+func (k *Keeper) Admission(alive func(id string) bool, onlyOn func(ctx context.Context, id string) []string, g config.Generation) *Admission {
+	return &Admission{ca: k.ca, gossip: k.GossipKeys, store: k.Store, proposer: k.Proposer, sync: k.Sync, masters: k.Masters, alive: alive, onlyOn: onlyOn, generation: g}
 }
 
 // Handler serves join connections.
@@ -215,10 +216,12 @@ func (a *Admission) join(ctx context.Context, req joinRequest) (joinAnswer, erro
 func (a *Admission) replaceFormer(ctx context.Context, snap *state.Snapshot, n model.Node, now time.Time) error {
 	for old := range state.Nodes.By(snap, "name", n.Name) {
 		same := model.SameAddr(old.Addr, n.Addr)
-		if only := waitingFor(snap, old.ID); !same && old.Status == model.NodeDown && len(only) > 0 {
-			return model.Errorf(model.CodeConflict, "only the former node %s at %s has the latest data of volume %s", old.Name, old.Addr, strings.Join(only, ", ")).
-				Because("a replaced node cannot come back with its data").
-				Try("choose another --name; or, if it is lost for ever, first: appliance nodes rm %s --accept-risk=lose-local-data", old.Name)
+		if !same && old.Status == model.NodeDown {
+			if only := a.onlyOn(ctx, old.ID); len(only) > 0 {
+				return model.Errorf(model.CodeConflict, "only the former node %s at %s has the latest data of volume %s", old.Name, old.Addr, strings.Join(only, ", ")).
+					Because("a replaced node cannot come back with its data").
+					Try("choose another --name; or, if it is lost for ever, first: appliance nodes rm %s --accept-risk=lose-local-data", old.Name)
+			}
 		}
 		if !same || old.Status != model.NodeReady || a.alive(old.ID) {
 			continue
@@ -229,16 +232,4 @@ func (a *Admission) replaceFormer(ctx context.Context, snap *state.Snapshot, n m
 		}
 	}
 	return nil
-}
-
-// waitingFor returns the volumes that need a node which is down: it has their only complete copy, or no other has taken over.
-// Without a primary, nobody records that a copy is lost.
-func waitingFor(snap *state.Snapshot, node string) []string {
-	names := state.OnlyCopies(snap, node, func(string) bool { return true })
-	for v := range state.Volumes.All(snap) {
-		if v.Primary == node && !slices.Contains(names, v.Name) {
-			names = append(names, v.Name)
-		}
-	}
-	return names
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"appliance/node/api"
 	"appliance/node/config"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
@@ -51,7 +52,7 @@ func gate(t *testing.T) (*Admission, *commandtest.Cluster, map[string]string) {
 	last := tokens["agent"]
 	tokens["guessed"] = last[:len(last)-2] + map[bool]string{true: "ba", false: "aa"}[last[len(last)-2:] == "aa"]
 	return &Admission{ca: founder(t, ca), gossip: func() [][]byte { return [][]byte{make([]byte, pki.GossipKeyBytes)} }, store: c.Store, proposer: c, sync: func(context.Context) error { return nil },
-		masters: func() []string { return []string{"192.0.2.1:7600"} }, alive: func(string) bool { return true }}, c, tokens
+		masters: func() []string { return []string{"192.0.2.1:7600"} }, alive: func(string) bool { return true }, onlyOn: (&api.Server{Store: c.Store}).OnlyOn}, c, tokens
 }
 
 // founder returns the authority of the first master of ca.
@@ -233,22 +234,42 @@ func TestAdmissionOfAWipedMachine(t *testing.T) {
 	}
 }
 
+// allAlive is a cluster whose nodes all answer.
+type allAlive struct{ api.Cluster }
+
+func (allAlive) Alive(string) bool { return true }
+
+// noCopies are masters of which none could take the volume "data" over. Its primary reports failed.
+type noCopies struct {
+	api.Volumes
+	failed string
+}
+
+func (noCopies) HasCopy(context.Context, *model.Volume, string) error { return errors.New("none") }
+
+func (n noCopies) Status(context.Context) map[string]model.VolumeStatus {
+	return map[string]model.VolumeStatus{"data": {Failed: n.failed}}
+}
+
 // A name that was taken by mistake must not keep a machine from returning with data that no other has.
 func TestAdmissionKeepsOnlyCopies(t *testing.T) {
 	for _, c := range []struct {
 		name, addr string
 		inSync     []string // the primary first
+		failed     string
 		refused    bool
 	}{
-		{"another machine", "192.0.2.12", []string{"old"}, true},
-		{"another machine, and another copy", "192.0.2.12", []string{"id-mm1", "old"}, false},
-		{"another machine, and a copy that has not taken over", "192.0.2.12", []string{"old", "id-mm1"}, true},
-		{"the same machine without its data", "192.0.2.11", []string{"old"}, false},
+		{"another machine", "192.0.2.12", []string{"old"}, "", true},
+		{"another machine, and another copy", "192.0.2.12", []string{"id-mm1", "old"}, "", false},
+		{"another machine, and a damaged primary", "192.0.2.12", []string{"id-mm1", "old"}, "its log is damaged", true},
+		{"another machine, and a copy that has not taken over", "192.0.2.12", []string{"old", "id-mm1"}, "", true},
+		{"the same machine without its data", "192.0.2.11", []string{"old"}, "", false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			a, cluster, tokens := gate(t)
 			cluster.Must(&command.RegisterNode{Node: model.Node{ID: "old", Name: "mm2", Role: model.RoleMaster, Addr: "192.0.2.11", Status: model.NodeDown}},
 				&command.PutVolume{Volume: model.Volume{Name: "data", Primary: c.inSync[0], InSync: c.inSync}})
+			a.onlyOn = (&api.Server{Store: cluster.Store, Cluster: allAlive{}, Volumes: noCopies{failed: c.failed}}).OnlyOn
 			_, err := a.join(t.Context(), asking(t, tokens["master"], "mm2", c.addr, model.RoleMaster))
 			if kept := state.Nodes.Get(cluster.Store.Snapshot(), "old") != nil; (err != nil) != c.refused || kept != c.refused {
 				t.Errorf("the former node is kept: %v; %v", kept, err)
