@@ -43,7 +43,7 @@ func (s *Service) RestoreVolume(ctx context.Context, p Place, id, volume string,
 	return s.read(ctx, p, id, volume, report, func(r *reader, ctx context.Context, out *Restored) error { return r.volume(ctx, volume, out) })
 }
 
-// read finds a backup, which cannot be deleted while use runs. volume is empty if all of it is needed.
+// read finds a backup, and locks it while use runs if it can. volume is empty if all of it is needed.
 func (s *Service) read(ctx context.Context, p Place, id, volume string, report func(string), use func(*reader, context.Context, *Restored) error) (out Restored, err error) {
 	repo, err := p.open(ctx)
 	if err != nil {

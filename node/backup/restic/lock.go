@@ -58,16 +58,20 @@ func (r *Repository) Locked(ctx context.Context, exclusive bool, fn func(context
 	return nil
 }
 
-// Reading is Locked for an fn that only reads. If no lock can be stored, as on a read-only or full disk, fn runs
-// without one, and it goes on if the lock is lost. A Prune meanwhile can make it fail, but not read anything wrong: every
-// piece is checked.
+// Reading is Locked for an fn that only reads. If it gets no lock, as on a read-only disk or after a machine was lost
+// during a Prune, fn runs without one, and it goes on if the lock is lost. A Prune meanwhile can make it fail, but not read
+// anything wrong: every piece is checked. If that had its lock first, the error for missing data also wraps ErrLocked.
 func (r *Repository) Reading(ctx context.Context, fn func(context.Context) error) error {
 	called := false
 	err := r.Locked(ctx, false, func(context.Context) error { called = true; return fn(ctx) })
-	if called || errors.Is(err, ErrLocked) || ctx.Err() != nil {
+	if called || ctx.Err() != nil {
 		return err
 	}
-	return fn(ctx)
+	failed := fn(ctx)
+	if errors.Is(err, ErrLocked) && (errors.Is(failed, ErrDamaged) || errors.Is(failed, fs.ErrNotExist)) {
+		return fmt.Errorf("%w, perhaps only because %w", failed, err)
+	}
+	return failed
 }
 
 func (r *Repository) putLock(ctx context.Context, exclusive bool) (ID, error) {

@@ -420,9 +420,6 @@ func TestLocks(t *testing.T) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
-	if err := a.Locked(t.Context(), true, func(ctx context.Context) error { return b.Reading(ctx, nothing) }); !errors.Is(err, ErrLocked) {
-		t.Errorf("reading during a prune: %v", err)
-	}
 	if list, err := d.List(t.Context(), lockDir); err != nil || len(list) > 0 {
 		t.Errorf("locks are left: %v %v", list, err)
 	}
@@ -506,6 +503,28 @@ func TestNoSnapshotAfterTheLockWasRemoved(t *testing.T) {
 			t.Error(left, err)
 		}
 	})
+}
+
+// Nobody can tell whether the machine that deletes backups has burnt down, or goes on.
+func TestReadingDuringAPrune(t *testing.T) {
+	d, content := Dir(t.TempDir()), map[string][]byte{"a": []byte("data")}
+	pruner, r := create(t, d), reopen(t, d)
+	s := mustBackup(t, pruner, content)
+	err := pruner.Locked(t.Context(), true, func(ctx context.Context) error {
+		if err := r.Reading(ctx, func(context.Context) error { check(t, r, s, content); return nil }); err != nil {
+			t.Error(err)
+		}
+		return r.Reading(ctx, func(ctx context.Context) error {
+			if err := pruner.Prune(ctx, []Snapshot{s}); err != nil {
+				t.Error(err)
+			}
+			_, err := r.Files(ctx, s)
+			return err
+		})
+	})
+	if !errors.Is(err, ErrLocked) {
+		t.Errorf("what was deleted meanwhile: %v", err)
+	}
 }
 
 func TestReaderOutlivesItsLock(t *testing.T) {
