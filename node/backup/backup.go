@@ -279,6 +279,9 @@ func (s *Service) record(ctx context.Context, c *command.RecordBackup) {
 
 // prune deletes the backups of this cluster that are obsolete. On a full disk it also deletes what failed backups have left.
 func (s *Service) prune(ctx context.Context, repo *restic.Repository, keep int, full bool) error {
+	if all, err := s.own(ctx, repo); err == nil && !full && len(all) <= keep { // then no lock of another is in the way
+		return nil
+	}
 	return repo.Locked(ctx, true, func(ctx context.Context) error {
 		all, err := s.own(ctx, repo)
 		switch {

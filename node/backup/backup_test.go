@@ -662,6 +662,9 @@ func TestLockIsDescribed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if err := other.Locked(t.Context(), false, func(ctx context.Context) error { _, err := m.Create(ctx, at, 2, quiet); return err }); err != nil {
+		t.Errorf("with nothing to delete: %v", err)
+	}
 	host, _ := os.Hostname()
 	for exclusive, purpose := range map[bool]string{false: "make", true: "delete"} {
 		err := other.Locked(t.Context(), exclusive, func(ctx context.Context) error { _, err := m.Create(ctx, at, 1, quiet); return err })
