@@ -68,18 +68,20 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 	acks := make(chan error, 1)
 	go func() { acks <- p.acks(l) }()
 	defer func() { c.Close(); <-acks }()
+	var sent int // bytes
 	send := func(frames []byte, last uint64) error {
+		sent += len(frames)
 		message := encodeRecords(frames)
 		defer buffer.Free(message)
 		return p.send(l, message)
 	}
-	for { // until little is missing
+	for ; ; sent = 0 { // until little is missing; writers do not wait for this
 		to := max(at, p.complete())
 		if err := v.ReadLog(at, to, send); err != nil {
 			return err
 		}
 		missed := to - at
-		if at = to; missed < nearly {
+		if at = to; missed < nearly || sent < nearlyBytes {
 			break
 		}
 	}

@@ -29,9 +29,10 @@ const (
 	maxQueued = 32 << 20
 	// atOnce is the most bytes that the empty buffer of a socket takes, unless the kernel is short of memory.
 	atOnce = 32 << 10
-	// nearly is how many records a copy may lack when it begins to get the new ones.
-	nearly     = 1000
-	retryAfter = 500 * time.Millisecond
+	// A copy begins to get the new records when it has lacked less than nearly records, or nearlyBytes.
+	nearly      = 1000
+	nearlyBytes = maxQueued / 2
+	retryAfter  = 500 * time.Millisecond
 )
 
 // Config of a Primary.

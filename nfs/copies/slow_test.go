@@ -144,3 +144,45 @@ func TestSlowerCopyCatchesUpWithBusyWriters(t *testing.T) {
 	hung.Unlock()
 	c.complete(1)
 }
+
+// preceded calls a function before each write.
+type preceded struct {
+	net.Conn
+	by func()
+}
+
+func (p preceded) Write(b []byte) (int, error) {
+	p.by()
+	return p.Conn.Write(b)
+}
+
+// Apps can make thousands of small changes in the time that it takes to read the log once.
+func TestCopyCatchesUpWithManySmallChanges(t *testing.T) {
+	c := newCluster(t)
+	p, write := c.writer(Config{Record: c.record("a")})
+	var rounds atomic.Int32
+	const endless = 30
+	change := func() {
+		p.mu.Lock()
+		joined := len(p.links) > 0
+		p.mu.Unlock()
+		if joined || rounds.Add(1) > endless {
+			return
+		}
+		for range nearly {
+			if _, err := p.volume.Write(store.Root+1, 0, []byte{1}, false, store.Origin{}); err != nil {
+				t.Error(err)
+			}
+		}
+		write(1)
+		write(1) // the newest batch is not read from the log
+	}
+	p.Dial = func(ctx context.Context, node string) (net.Conn, error) {
+		conn, err := c.dial("a")(ctx, node)
+		return preceded{conn, change}, err
+	}
+	p.Want([]string{"b"})
+	if c.complete(1); rounds.Load() > endless {
+		t.Error("it was complete only after the changes had ended")
+	}
+}
