@@ -303,6 +303,7 @@ func (v *Service) lead(vol *model.Volume) error {
 		n := state.Nodes.Get(v.Store.Snapshot(), node)
 		return n != nil && n.Status == model.NodeReady
 	})
-	return v.server.Lead(id, server.Term{Epoch: vol.Term, Handed: vol.Handed, InSync: others(vol.InSync, v.Node.ID), Wanted: others(vol.Members, v.Node.ID),
+	err := v.server.Lead(id, server.Term{Epoch: vol.Term, Handed: vol.Handed, InSync: others(vol.InSync, v.Node.ID), Wanted: others(vol.Members, v.Node.ID),
 		Spare: spare, MaxBytes: vol.MaxBytes})
+	return explainOpen(vol, err)
 }

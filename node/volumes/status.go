@@ -10,7 +10,9 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -53,12 +55,30 @@ func (v *Service) forget(identity string) error {
 
 // gone is the error for a volume whose directory is missing.
 func (v *Service) gone(vol *model.Volume) error {
-	fix := "mount its disk or put the directory back"
-	if len(vol.Members) > 1 {
-		fix += "; or continue with the older copy of another master: appliance volumes move " + vol.Name + " MASTER --accept-risk=lose-writes"
-	}
 	return model.Errorf(model.CodeUnavailable, "its data is gone").Because("%s is missing", filepath.Join(v.Node.Dir("volumes"), vol.Identity())).
-		Try("%s; or give the data up: stop its apps, then appliance volumes rm %s", fix, vol.Name)
+		Try("mount its disk or put the directory back; or %s", waysBack(vol))
+}
+
+// explainOpen gets the result of opening a volume. An error that is not the kernel's is about what the files contain, and
+// a restart would not help.
+func explainOpen(vol *model.Volume, err error) error {
+	if err == nil || errors.As(err, new(syscall.Errno)) {
+		return err
+	}
+	return model.Errorf(model.CodeUnavailable, "its data cannot be used").Because("%v", err).Try("%s", waysBack(vol))
+}
+
+// waysBack says what to do without the primary's data; what loses least comes first.
+func waysBack(vol *model.Volume) string {
+	var ways []string
+	if len(vol.InSync) > 1 {
+		ways = append(ways, "start or repair another master that is in sync: appliance volumes")
+	}
+	if len(vol.Members) > 1 {
+		ways = append(ways, "continue with the older copy of another master: appliance volumes move "+vol.Name+" MASTER --accept-risk=lose-writes")
+	}
+	return strings.Join(append(ways, "use a backup: appliance backup restore REPOSITORY --volume "+vol.Name,
+		"give the data up: stop its apps, then appliance volumes rm "+vol.Name), "; or ")
 }
 
 // noteFailure records the result of an attempt to serve a volume.

@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -50,6 +51,29 @@ func TestMissingDirectoryIsNoNewVolume(t *testing.T) {
 				t.Errorf("when it is back: %+v", v.faults(snap))
 			}
 		})
+	}
+}
+
+// A restart does not help, and the disk may be fine.
+func TestDamagedVolumeNamesTheWaysBack(t *testing.T) {
+	for _, file := range []string{"store/wal-*", "store/snapshot", "volume.json"} {
+		c := commandtest.New()
+		vol := model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}}
+		c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}}, &command.PutVolume{Volume: vol})
+		dir, snap := t.TempDir(), c.Store.Snapshot()
+		v := storage(t, c, "id-mm1", dir)
+		v.adopt(t.Context(), snap)
+		tree, end, _ := v.tree(t.Context(), &vol)
+		err := tree.Mkdir("a", 0o700)
+		end()
+		found, _ := filepath.Glob(filepath.Join(dir, "data@1", file))
+		if err := errors.Join(err, v.server.Yield("data@1", false), os.WriteFile(found[0], []byte("damage"), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		v.adopt(t.Context(), snap)
+		if f := v.faults(snap); len(f) != 1 || !strings.Contains(f[0].Why, "damaged") || !strings.Contains(f[0].Fix, "--volume data") {
+			t.Errorf("%s: %+v", file, f)
+		}
 	}
 }
 
