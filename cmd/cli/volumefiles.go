@@ -57,11 +57,7 @@ it is relative and stays in the volume.`,
 			return a.show(files, func(p *ui.Printer) {
 				p.Row("MODE", "OWNER", "BYTES", "MODIFIED", "NAME")
 				for _, f := range files {
-					name := f.Name
-					if f.Link != "" {
-						name += " -> " + f.Link
-					}
-					p.Row(f.Mode, fmt.Sprintf("%d:%d", f.UID, f.GID), f.Size, f.Modified.Local().Format(time.DateTime), name)
+					p.Row(f.Mode, fmt.Sprintf("%d:%d", f.UID, f.GID), f.Size, f.Modified.Local().Format(time.DateTime), f.Title())
 				}
 			})
 		},

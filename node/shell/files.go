@@ -12,6 +12,7 @@ import (
 	"path"
 	"path/filepath"
 	"time"
+	"unicode/utf8"
 
 	"appliance/raft/model"
 
@@ -228,6 +229,25 @@ type File struct {
 	Size     int64     `json:"size"` // bytes
 	Modified time.Time `json:"modified"`
 	Link     string    `json:"link,omitempty"` // what a symbolic link leads to
+	// JSON cannot have strings that are not UTF-8. Such a Name or Link is also here, except from older releases.
+	NameBytes []byte `json:"nameBytes,omitempty"`
+	LinkBytes []byte `json:"linkBytes,omitempty"`
+}
+
+// Title returns the exact name, and after an arrow what a link leads to.
+func (f File) Title() string {
+	name := cmp.Or(string(f.NameBytes), f.Name)
+	if f.Link == "" {
+		return name
+	}
+	return name + " -> " + cmp.Or(string(f.LinkBytes), f.Link)
+}
+
+func unlessUTF8(s string) []byte {
+	if utf8.ValidString(s) {
+		return nil
+	}
+	return []byte(s)
 }
 
 // ListTree writes the files of a directory, or a single one, as lines of JSON.
@@ -264,6 +284,7 @@ func describe(tree Tree, name string, info fs.FileInfo) File {
 	if info.Mode()&fs.ModeSymlink != 0 {
 		f.Link, _ = tree.ReadLink(name) // it may be removed by now
 	}
+	f.NameBytes, f.LinkBytes = unlessUTF8(f.Name), unlessUTF8(f.Link)
 	return f
 }
 

@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -448,5 +449,18 @@ func TestLinkGetsItsTimeAndItsTargetDoesNot(t *testing.T) {
 		if info, err := os.Lstat(name); err != nil || (info.ModTime().Unix() == 1000) != copied {
 			t.Errorf("%s: %v, %v", name, info, err)
 		}
+	}
+}
+
+func TestListKeepsTheBytesOfNames(t *testing.T) {
+	root, err := os.OpenRoot(tree(t, map[string]string{"caf\xe9": "->th\xe9"}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer root.Close()
+	var out bytes.Buffer
+	var f File
+	if err := errors.Join(ListTree(&out, Dir{root}, "."), json.Unmarshal(out.Bytes(), &f)); err != nil || f.Title() != "caf\xe9 -> th\xe9" {
+		t.Errorf("%q: %v", f.Title(), err)
 	}
 }
