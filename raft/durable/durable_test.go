@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"appliance/raft/durable"
+	"appliance/raft/needs"
 )
 
 func TestSecondCopyRepairs(t *testing.T) {
@@ -84,5 +85,27 @@ func TestSlotsSurviveATornWrite(t *testing.T) {
 			}
 			raw[i] ^= 1 << bit
 		}
+	}
+}
+
+func TestSyncFile(t *testing.T) {
+	if err := durable.SyncFile("/proc/version"); err != nil {
+		t.Errorf("a file system that cannot sync: %v", err)
+	}
+	if err := durable.SyncFile(filepath.Join(t.TempDir(), "missing")); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("a missing file: %v", err)
+	}
+}
+
+func TestSyncedFileSurvivesAPowerCut(t *testing.T) {
+	disk := needs.NewPoweredDisk(t, 320<<20)
+	path := filepath.Join(disk.Dir, "f")
+	if err := errors.Join(os.WriteFile(path, []byte("data"), 0o600), durable.SyncFile(path)); err != nil {
+		t.Fatal(err)
+	}
+	disk.Cut()
+	disk.Restart()
+	if got, err := os.ReadFile(path); string(got) != "data" {
+		t.Errorf("%q: %v", got, err)
 	}
 }
