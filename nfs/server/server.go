@@ -253,7 +253,8 @@ func (s *Server) Damaged() (out []store.Damage) {
 	s.mu.Lock()
 	names := slices.Collect(maps.Keys(s.places))
 	for name, err := range s.bad {
-		out = append(out, store.Damage{File: filepath.Join(s.dir, name), Why: err.Error(), Fix: "restore the volume from a backup, then start the node again"})
+		out = append(out, store.Damage{File: filepath.Join(s.dir, name), Why: err.Error(),
+			Fix: "start all masters: a complete copy replaces this one by itself. If there is none: appliance backup restore REPOSITORY --volume NAME"})
 	}
 	s.mu.Unlock()
 	for _, name := range names {
