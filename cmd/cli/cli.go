@@ -263,9 +263,7 @@ func (a *app) showPending(e *model.Error) {
 // show prints v as JSON, or with fn if --json is not set.
 func (a *app) show(v any, fn func(p *ui.Printer)) error {
 	if a.json {
-		enc := json.NewEncoder(a.out)
-		enc.SetIndent("", "  ")
-		return enc.Encode(v)
+		return ui.JSON(a.out, v)
 	}
 	p := ui.NewPrinter(a.out)
 	fn(p)

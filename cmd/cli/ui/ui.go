@@ -3,6 +3,7 @@
 package ui
 
 import (
+	"encoding/json"
 	"fmt"
 	"io"
 	"os"
@@ -63,6 +64,15 @@ func escape(s, keep string) string {
 		s = s[n:]
 	}
 	return out.String()
+}
+
+// JSON writes a value with indentation. It also escapes the control characters from U+0080 on, which JSON allows.
+func JSON(w io.Writer, v any) error {
+	raw, err := json.MarshalIndent(v, "", "  ")
+	if err == nil {
+		_, err = fmt.Fprintln(w, escape(strings.ToValidUTF8(string(raw), "\ufffd"), "\n\x7f")) // JSON has no \x
+	}
+	return err
 }
 
 // Progress shows a block of lines that changes.

@@ -17,3 +17,10 @@ func TestTextOfAppsDoesNotControlTheTerminal(t *testing.T) {
 		t.Errorf("got %q, want %q", out.String(), want)
 	}
 }
+
+func TestJSONDoesNotControlTheTerminal(t *testing.T) {
+	var out strings.Builder
+	if err := JSON(&out, "ü\x1b\u009b\x7f"); err != nil || out.String() != `"ü\u001b\u009b`+"\x7f\"\n" {
+		t.Errorf("%q: %v", out.String(), err)
+	}
+}
