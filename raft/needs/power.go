@@ -2,17 +2,18 @@ package needs
 
 import (
 	"cmp"
-	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"appliance/raft/needs/power"
 )
 
-// PoweredDisk is a file system of the kernel that can lose what was not synced, as in a power cut. After the end of a process,
-// or of a lab's machine, the page cache still has that. The disk has no cache of its own, so direct writes survive without a sync.
+// PoweredDisk is a file system of package power for a test. The disk has no cache of its own, so direct writes survive
+// without a sync.
 type PoweredDisk struct {
 	Dir   string // where it is mounted
 	t     testing.TB
@@ -25,20 +26,17 @@ func NewPoweredDisk(t testing.TB, size int64) *PoweredDisk {
 	t.Helper()
 	d := &PoweredDisk{t: t, image: filepath.Join(Disk(t, "50%"), "image"), Dir: t.TempDir()}
 	Device(t, "/dev/loop-control")
-	d.check(errors.Join(os.WriteFile(d.image, nil, 0o600), os.Truncate(d.image, size)))
-	d.run(Tool(t, "mkfs."+fileSystem(), "e2fsprogs"), "-q", d.image)
+	Tool(t, "mkfs."+fileSystem(), "e2fsprogs")
+	d.check(power.Format(d.image, fileSystem(), size))
 	d.mount()
 	t.Cleanup(func() { _ = unix.Unmount(d.Dir, unix.MNT_DETACH) })
 	return d
 }
 
-// Cut lets nothing more reach the disk; all uses of its files fail. The result of a sync that runs meanwhile means nothing.
+// Cut is power.Cut.
 func (d *PoweredDisk) Cut() {
 	d.t.Helper()
-	const shutdown, noLogFlush = 0x8004587d, 2 // ioctl_xfs_goingdown(2), which ext4 has, too
-	f, err := os.Open(d.Dir)
-	d.check(err)
-	d.check(errors.Join(unix.IoctlSetPointerInt(int(f.Fd()), shutdown, noLogFlush), f.Close()))
+	d.check(power.Cut(d.image, d.Dir))
 }
 
 // Restart mounts what the disk had at Cut.
