@@ -23,11 +23,15 @@ func (n *node) Statfs(ctx context.Context, out *fuse.StatfsOut) syscall.Errno {
 	return errno
 }
 
+// cached returns the flags of open(2) for an underlying file. Its page cache stands for the cache of a real disk, in which
+// direct writes wait for a sync, too.
+func cached(flags uint32) uint32 { return flags &^ syscall.O_DIRECT }
+
 func (n *node) Open(ctx context.Context, flags uint32) (fs.FileHandle, uint32, syscall.Errno) {
 	if flags&syscall.O_TRUNC != 0 {
 		n.disk.change()
 	}
-	fh, out, errno := n.LoopbackNode.Open(ctx, flags)
+	fh, out, errno := n.LoopbackNode.Open(ctx, cached(flags))
 	return n.file(fh), out | fuse.FOPEN_KEEP_CACHE, errno // the cache stays valid: only this file system changes the directory
 }
 
@@ -35,7 +39,7 @@ func (n *node) Create(ctx context.Context, name string, flags, mode uint32, out 
 	if errno := n.disk.write(); errno != 0 {
 		return nil, nil, 0, errno
 	}
-	inode, fh, fuseFlags, errno := n.LoopbackNode.Create(ctx, name, flags, mode, out)
+	inode, fh, fuseFlags, errno := n.LoopbackNode.Create(ctx, name, cached(flags), mode, out)
 	return inode, n.file(fh), fuseFlags, errno
 }
 
@@ -64,7 +68,7 @@ func (n *node) Tmpfile(ctx context.Context, flags, mode uint32, out *fuse.EntryO
 	if errno := n.disk.write(); errno != 0 {
 		return nil, nil, 0, errno
 	}
-	inode, fh, fuseFlags, errno := n.LoopbackNode.Tmpfile(ctx, flags, mode, out)
+	inode, fh, fuseFlags, errno := n.LoopbackNode.Tmpfile(ctx, cached(flags), mode, out)
 	return inode, n.file(fh), fuseFlags, errno
 }
 
