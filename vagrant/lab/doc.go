@@ -9,8 +9,8 @@
 //
 // The machines are connected by a bridge in a network namespace of its own, the
 // switch; a veth pair connects the host to it. On the host itself a lab creates
-// only processes, one link, control groups and one directory. Down removes
-// them, also after a crash.
+// only processes, one link, control groups, one directory, and a loop device for
+// each lying disk. Down removes them, also after a crash.
 //
 // Faults are real: SIGKILL, the end of the whole pid namespace, frozen control
 // groups, a port that goes down, frames dropped in the switch. Those of

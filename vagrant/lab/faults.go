@@ -2,6 +2,7 @@ package lab
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"time"
@@ -43,7 +44,8 @@ func (l *Lab) Kill(ctx context.Context, machine string, stay bool) error {
 	return err
 }
 
-// PowerOff ends the machine at once, with every process in it. Its disk stays.
+// PowerOff ends the machine at once, with every process in it. Its disk stays;
+// a lying one loses what was not synced.
 // The link is removed first: a machine without power sends no FIN or RST for the
 // connections of its processes.
 func (l *Lab) PowerOff(ctx context.Context, machine string) error {
@@ -64,12 +66,16 @@ func (l *Lab) PowerOff(ctx context.Context, machine string) error {
 		if err := dropPort(s.Switch, machine); err != nil {
 			return err
 		}
+		var dropErr error // the machine ends in any case
+		if s.Lying && ms.Process.alive() {
+			dropErr = l.dropUnsynced(machine, group, ms.Process)
+		}
 		if err := ms.Process.kill(ctx); err != nil {
 			return err
 		}
 		ms.Process = process{}
 		l.log.Info("machine off", "machine", machine)
-		return removeCgroups(group)
+		return errors.Join(dropErr, removeCgroups(group))
 	})
 }
 

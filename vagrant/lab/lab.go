@@ -37,7 +37,7 @@ type Options struct {
 	Binary  string       // the executable the machines get; default this one
 	Service []string     // command of the supervised service; default "/usr/local/bin/appliance run"
 	Env     []string     // additional environment of all processes in the machines, "KEY=value"
-	Lying   bool         // the data directories are on disks that can be made full, slow or hung
+	Lying   bool         // the data directories are on disks that can be made full, slow or hung, and lose unsynced data with the power
 	Log     *slog.Logger `json:"-"`
 }
 
@@ -106,7 +106,7 @@ func (l *Lab) APISocket(machine string) string {
 // LogFile is the host's path of the output of the machine's service.
 func (l *Lab) LogFile(machine string) string { return filepath.Join(l.dir, machine, "log") }
 
-// DataDir is the host's path of the machine's data directory.
+// DataDir is the host's path of the machine's data directory. With lying disks it looks empty from there.
 func (l *Lab) DataDir(machine string) string { return filepath.Join(l.dir, machine, "data") }
 
 // Cluster returns the description that the lab was started from.

@@ -35,6 +35,11 @@ func buildRoot(cfg machineConfig) error {
 	if err := mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""); err != nil {
 		return err
 	}
+	if cfg.Lying {
+		if err := mountImage(cfg.Dir); err != nil {
+			return err
+		}
+	}
 	base := filepath.Join(cfg.Dir, "root")
 	if err := mount("tmpfs", base, "tmpfs", 0, "mode=755"); err != nil {
 		return err

@@ -32,6 +32,11 @@ func preflight(c vagrant.Cluster, o Options) (*state, error) {
 	if _, err := hierarchies(); err != nil {
 		return nil, err
 	}
+	if o.Lying {
+		if err := checkImages(); err != nil {
+			return nil, err
+		}
+	}
 	if _, err := os.Stat(o.Binary); err != nil {
 		return nil, fmt.Errorf("binary for the machines: %w: build it first", err)
 	}
@@ -46,6 +51,9 @@ func preflight(c vagrant.Cluster, o Options) (*state, error) {
 	before, err := checkDir(o.Dir)
 	if err != nil {
 		return nil, err
+	}
+	if before != nil && before.Lying != o.Lying {
+		return nil, fmt.Errorf("the disks at %s are of a lab with --lying-disks=%t: start it like that, or remove it with 'appliance lab down'", o.Dir, before.Lying)
 	}
 	if len(findProcesses(o.Dir)) > 0 {
 		return nil, fmt.Errorf("processes of a lab at %s are left: remove them with 'appliance lab down'", o.Dir)

@@ -103,7 +103,7 @@ func upVerb(binary string) Verb {
 		Flags: withDir(&dir, func(f *flag.FlagSet) {
 			f.StringVar(&file, "cluster", "", "another description of the machines")
 			f.StringVar(&name, "name", DefaultName, "name of the lab; labs side by side need their own, and their own networks")
-			f.BoolVar(&lying, "lying-disks", false, "use disks that 'appliance chaos' can make full, slow or hung")
+			f.BoolVar(&lying, "lying-disks", false, "use disks that 'appliance chaos' can make full, slow or hung, and that lose unsynced data with the power")
 			f.BoolVar(&bare, "bare", false, "start the machines only, without a cluster")
 		}),
 		Run: func(ctx context.Context, s Streams, _ []string) (any, error) {

@@ -2,7 +2,10 @@ package lab
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 
 	"appliance/vagrant"
 )
@@ -25,7 +28,7 @@ func (l *Lab) Wipe(ctx context.Context, machine string) error {
 	if err := l.PowerOff(ctx, machine); err != nil {
 		return err
 	}
-	if err := emptyDir(l.DataDir(machine)); err != nil {
+	if err := errors.Join(emptyDir(l.DataDir(machine)), os.RemoveAll(filepath.Join(l.dir, machine, imageFile))); err != nil {
 		return fmt.Errorf("wipe %s: %w", machine, err)
 	}
 	err = l.update(func(s *state) error {
