@@ -28,6 +28,9 @@
 // lasts until other masters serve the volumes; the longest stall of a client is limited
 // to 10 s, and from 20 losses on the median of these to 3 s.
 //
+// On lying disks a machine without power loses what it has not synced. Other masters
+// hide that; masters-lose-power and power-loss-of-everything can find a missing sync.
+//
 // A run without violations must also have been able to find some. It fails as
 // inconclusive if there was too little traffic, if a fault had no effect (no frame
 // dropped, no write delayed, no process killed), if a step was refused every time,

@@ -177,6 +177,10 @@ func (r *run) readBack(ctx context.Context, p *ScenarioReport) {
 // runStep carries out one step.
 func (r *run) runStep(ctx context.Context, st Step) (Active, error) {
 	switch st.Do {
+	case PowerOff:
+		if lying, err := r.lab.Lying(); err == nil && !lying {
+			r.results.note("machines without power kept what they had not synced: the lab was started without --lying-disks")
+		}
 	case rotate:
 		return r.rotate(ctx)
 	case move:

@@ -90,6 +90,8 @@ var Scenarios = []Scenario{
 		{At: 5 * s, Every: 16 * s, Do: fault.Pause, On: "volume", Replaced: true, For: 3 * s},
 		{At: 9 * s, Every: 16 * s, Do: Partition, On: "volume", Replaced: true, For: 3 * s},
 		{At: 13 * s, Every: 16 * s, Do: PowerOff, On: "volume", Replaced: true, For: 3 * s}}, false, false},
+	{"masters-lose-power", "all masters lose power while apps write to volumes, so that only synced data is left", 30 * s, []Step{
+		{At: 2 * s, Every: 15 * s, Do: PowerOff, On: "masters", For: 2 * s, Spec: risk}}, false, true},
 	{"volume-disk", "the disk of the master that serves the volumes becomes slow, is full, and hangs", 48 * s, []Step{
 		{At: 2 * s, Do: fault.SlowDisk, On: "volume", For: 12 * s, Spec: Spec{Delay: 300 * time.Millisecond}},
 		{At: 18 * s, Do: fault.FullDisk, On: "volume", For: 12 * s},
