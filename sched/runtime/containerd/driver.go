@@ -113,6 +113,15 @@ func (r *Runtime) connect(ctx context.Context) (err error) {
 	return nil
 }
 
+// clearUnfinishedSnapshot removes the directory of a snapshot that a crash has left without its record. containerd gives its
+// number to the next snapshot, which fails and deletes it. So the next one is made here, and not for a pull or a container.
+func (r *Runtime) clearUnfinishedSnapshot(ctx context.Context) {
+	const key = "appliance/probe" // no container has such an ID
+	snapshots := r.client.SnapshotService(r.snapshotter)
+	_, _ = snapshots.View(r.ctx(ctx), key, "")
+	_ = snapshots.Remove(r.ctx(ctx), key) // or it is collected as garbage
+}
+
 // recover removes networks, files and cgroups without a container.
 func (r *Runtime) recover(ctx context.Context) error {
 	list, err := r.List(ctx, nil)
@@ -126,6 +135,7 @@ func (r *Runtime) recover(ctx context.Context) error {
 	var errs []error
 	errs = append(errs, r.net.Recover(live))
 	r.removeDeadSockets()
+	r.clearUnfinishedSnapshot(ctx)
 	entries, _ := os.ReadDir(r.cfg.files())
 	for _, e := range entries {
 		if !live[e.Name()] {

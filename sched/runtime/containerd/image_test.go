@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"os"
+	"path/filepath"
+	"strconv"
 	"testing"
 
 	"appliance/raft/needs"
@@ -80,6 +82,40 @@ func TestPullThroughEndpoint(t *testing.T) {
 	if imgs, err := rt.Images(t.Context()); err != nil || len(imgs) != 0 {
 		t.Errorf("%+v, %v", imgs, err)
 	}
+}
+
+// A crash or a power cut can leave the directory of a snapshot without its record. The next one gets the same number.
+func TestUnfinishedSnapshotFailsNothing(t *testing.T) {
+	cfg, blobs := testConfig(t), runtimetest.Image(t)
+	host, _ := runtimetest.Registry(t, blobs, "team/app")
+	ref := "registry.cluster:5000/team/app@" + runtimetest.Digest(blobs.Manifest)
+	dir := filepath.Join(cfg.store(), "io.containerd.snapshotter.v1.overlayfs", "snapshots")
+	afterCrash := func(do func(*Runtime) error) {
+		t.Helper()
+		last := 0
+		entries, _ := os.ReadDir(dir) // missing at first
+		for _, e := range entries {
+			n, _ := strconv.Atoi(e.Name())
+			last = max(last, n)
+		}
+		if err := os.MkdirAll(filepath.Join(dir, strconv.Itoa(last+1), "fs"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		rt, err := Open(t.Context(), cfg)
+		if err == nil {
+			err = cmp.Or(do(rt), rt.Close())
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	afterCrash(func(rt *Runtime) error {
+		_, err := rt.Pull(t.Context(), ref, runtime.PullOptions{Endpoint: host})
+		return err
+	})
+	afterCrash(func(rt *Runtime) error {
+		return cmp.Or(rt.Create(t.Context(), runtime.ContainerSpec{ID: "c", Image: ref}), rt.Remove(t.Context(), "c"))
+	})
 }
 
 // An image that a node has got just before a power cut runs after it.
