@@ -237,27 +237,38 @@ func TestLockOfOneFileGuardsAnother(t *testing.T) {
 
 func TestWriteIsReadBackWhileItsPageIsDroppedAndRead(t *testing.T) {
 	withAnotherWriter(t, func(t *testing.T, here, there [2]*os.File) {
-		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-		var others sync.WaitGroup
-		defer others.Wait()
-		defer cancel()
-		for _, disturb := range []func(){
-			func() { here[0].ReadAt(make([]byte, 1), 0) },
-			func() { there[1].WriteAt([]byte{1}, 0); lock(here[1], unix.F_RDLCK) },
-		} {
-			others.Go(func() {
-				for ctx.Err() == nil {
-					disturb()
-				}
-			})
-		}
-		for i := byte(0); ctx.Err() == nil; i++ {
-			_, err := here[0].WriteAt(bytes.Repeat([]byte{i}, os.Getpagesize()), 0)
-			if got := first(t, here[0]); got != i {
-				t.Fatalf("wrote %d and read %d, %v", i, got, err)
-			}
-		}
+		readBack(t, here[0], func() { there[1].WriteAt([]byte{1}, 0); lock(here[1], unix.F_RDLCK) })
 	})
+}
+
+func TestWriteIsReadBackBesideAnAppender(t *testing.T) {
+	dir, _ := besideAReader(t)
+	f := openReadWrite(t, dir+"/f")
+	appender, err := os.OpenFile(f.Name(), os.O_RDWR|os.O_APPEND, 0)
+	must(t, err)
+	defer appender.Close()
+	readBack(t, f, func() { appender.ReadAt(make([]byte, 1), 0); time.Sleep(3 * dropAfter) })
+}
+
+// readBack writes and reads a page for a while. Other threads read it, too, and have it dropped.
+func readBack(t *testing.T, f *os.File, drop func()) {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+	var others sync.WaitGroup
+	defer others.Wait()
+	defer cancel()
+	for _, disturb := range []func(){drop, func() { f.ReadAt(make([]byte, 1), 0) }} {
+		others.Go(func() {
+			for ctx.Err() == nil {
+				disturb()
+			}
+		})
+	}
+	for i := byte(0); ctx.Err() == nil; i++ {
+		_, err := f.WriteAt(bytes.Repeat([]byte{i}, os.Getpagesize()), 0)
+		if got := first(t, f); got != i {
+			t.Fatalf("wrote %d and read %d, %v", i, got, err)
+		}
+	}
 }
 
 func TestChangedFileIsOpenedTwiceAtOnce(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"appliance/node/volumes/loopfs"
 	"appliance/raft/needs/power"
@@ -18,6 +19,8 @@ const (
 	// imageFile, in a machine's directory, has the file system behind its lying disk.
 	imageFile = "data.img"
 	imageSize = 8 << 30 // bytes; the host needs room only for those that are written
+	// unmountTime is how long the kernel may take to unmount an image after the previous boot.
+	unmountTime = time.Minute
 )
 
 // checkImages returns an error if this host cannot make and mount images.
@@ -43,7 +46,7 @@ func mountImage(dir string) error {
 		}
 	}
 	err := loopfs.ErrAttached
-	for errors.Is(err, loopfs.ErrAttached) { // the kernel may still be unmounting it after the previous boot
+	for end := time.Now().Add(unmountTime); errors.Is(err, loopfs.ErrAttached) && time.Now().Before(end); {
 		err = disk.Mount(context.Background())
 	}
 	if err != nil {
