@@ -18,8 +18,9 @@ type dataVersions struct {
 	period  uint64
 }
 
-// DataVersion tells whether cached data is still valid. It is zero after an error, too. During a delegation it asks the
-// server only once. Without one, a caller that keeps data must repeat it after proto.DataVersionPoll.
+// DataVersion returns the present version; data that was cached with another one is stale. It is zero if nothing may be
+// cached, and after an error or an interrupt. It waits for a server that is away, but asks only once during a delegation.
+// Without one, a caller that keeps data must repeat it after proto.DataVersionPoll.
 func (c *Client) DataVersion(by Caller) proto.DataVersion {
 	vs, period, d := &c.versions, c.Exclusive(), c.own.Load()
 	vs.mu.Lock()

@@ -62,18 +62,21 @@ func (fs *fileSystem) opened(by client.Caller, h *handle) (fh uint64, flags uint
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	n := fs.nodes[h.ino]
-	if h.flags = fuse.FOPEN_DIRECT_IO; n == nil {
+	h.flags = fuse.FOPEN_DIRECT_IO
+	if n == nil {
 		return fh, h.flags
 	}
 	d := &n.data
-	old := d.used && (d.outdated || !d.current(now) || d.opens == 0 && d.version != now)
-	if d.used = true; now.Open == 0 {
+	// A file that was closed may have changed with the same version.Open.
+	stale := d.used && (d.outdated || !d.current(now) || d.opens == 0 && d.version != now)
+	d.used = true
+	if now.Open == 0 {
 		return fh, h.flags
 	}
 	h.flags = fuse.FOPEN_KEEP_CACHE // the kernel would drop data only after the reply, when others may use it already
 	d.opens++
 	d.version, d.outdated, fs.cached[h.ino] = now, false, d
-	if old {
+	if stale {
 		d.dropping++
 		fs.drop(h.ino, d)
 	}
@@ -118,14 +121,14 @@ func (fs *fileSystem) refresh(by client.Caller) bool {
 func (fs *fileSystem) replaceVersion(now proto.DataVersion) map[uint64]*cachedData {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	old := map[uint64]*cachedData{}
+	stale := map[uint64]*cachedData{}
 	for ino, d := range fs.cached {
 		if !d.current(now) {
-			d.version, old[ino] = now, d
+			d.version, stale[ino] = now, d
 			d.dropping++
 		}
 	}
-	return old
+	return stale
 }
 
 // poll is refresh, which drops all data if the server does not answer.
@@ -159,6 +162,7 @@ func (fs *fileSystem) followVersions() {
 			return
 		}
 		fs.following.Store(true)
+		// Exclusive comes first, so that the last poll has the version of the delegation.
 		for alone := fs.c.Exclusive() != 0; fs.poll() && !alone; alone = fs.c.Exclusive() != 0 {
 			time.Sleep(proto.DataVersionPoll)
 		}
