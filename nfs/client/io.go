@@ -200,10 +200,7 @@ func (f *File) allocate(by Caller, off, n uint64) error {
 		if err := r.putfh(); err != nil {
 			return err
 		}
-		if err := r.next(proto.OpAllocate); err != proto.ErrOpIllegal {
-			return err
-		}
-		return proto.ErrNotSupp // an older server
+		return r.optional(proto.OpAllocate)
 	}})
 }
 

@@ -93,7 +93,7 @@ func (o *ops) op(n uint32) {
 	o.e.U32(n)
 	o.n++
 	switch n {
-	case proto.OpCreate, proto.OpLink, proto.OpRemove, proto.OpRename, proto.OpSetattr:
+	case proto.OpCreate, proto.OpLink, proto.OpRemove, proto.OpRename, proto.OpSetattr, proto.OpSetxattr, proto.OpRemovexattr:
 		o.changes = true
 	}
 }
@@ -162,6 +162,14 @@ func (r *results) next(op uint32) error {
 		return proto.ErrServerFault
 	}
 	return orNil(st)
+}
+
+// optional is next for an operation that older servers do not know.
+func (r *results) optional(op uint32) error {
+	if err := r.next(op); err != proto.ErrOpIllegal {
+		return err
+	}
+	return proto.ErrNotSupp
 }
 
 // putfh reads the result of PUTFH or PUTROOTFH.

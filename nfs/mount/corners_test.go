@@ -190,12 +190,31 @@ func TestSharedFlocksBecomeExclusiveInTurn(t *testing.T) {
 	})
 }
 
+// openToAll lets all users reach a temporary directory.
+func openToAll(t *testing.T, dir string) {
+	for d := filepath.Dir(dir); d != os.TempDir() && d != "/"; d = filepath.Dir(d) {
+		must(t, os.Chmod(d, 0o755))
+	}
+}
+
+func TestWhichChangesOfRootRemovePrivileges(t *testing.T) {
+	aloneAndShared(t, func(t *testing.T, dir string) {
+		for change, want := range map[string]string{
+			"echo 1<>f": "6755", "echo >>f": "6755", ": >f": "6755", "fallocate -l 99 f": "6755", "touch f": "6755",
+			"chown 5 f": "755", "chgrp 5 f": "755", "chmod g-x f; chown 5 f": "2745", "rm f; mkdir -m 6755 f; chown 5 f": "6755",
+		} {
+			out, err := exec.Command("sh", "-ec", `cd "$0"; rm -rf f; echo >f; chmod 6755 f; `+change+"; stat -c %a f", dir).CombinedOutput()
+			if string(out) != want+"\n" {
+				t.Errorf("%s: %s, want %s; %v", change, out, want, err)
+			}
+		}
+	})
+}
+
 func TestWriteOfAUserRemovesPrivileges(t *testing.T) {
 	aloneAndShared(t, func(t *testing.T, dir string) {
-		for d := filepath.Dir(dir); d != os.TempDir() && d != "/"; d = filepath.Dir(d) {
-			must(t, os.Chmod(d, 0o755))
-		}
-		for _, write := range []string{"echo >>$D/f", "echo 1<>$D/f"} {
+		openToAll(t, dir)
+		for _, write := range []string{"echo >>$D/f", "echo 1<>$D/f", ": >$D/f", "truncate -s 1 $D/f", "fallocate -l 99 $D/f"} {
 			for mode, want := range map[uint32]uint32{0o4777: 0o777, 0o6777: 0o777, 0o666: 0o666} {
 				must(t, errors.Join(os.WriteFile(dir+"/f", []byte("program"), 0o644), unix.Chmod(dir+"/f", mode), as(t, 1000, dir, write)))
 				var st unix.Stat_t

@@ -121,7 +121,7 @@ func TestAloneLikeADirectory(t *testing.T) {
 				v.mount(readingHost) // data is cached without a delegation
 			}
 			for range 4 {
-				for range 300 {
+				for range 375 {
 					w.step(t)
 				}
 				v.kill()
@@ -152,6 +152,7 @@ func (w *walker) step(t *testing.T) {
 	dir := fmt.Sprint("/d", w.rand.IntN(3))
 	off, n := w.rand.Int64N(40_000), w.rand.IntN(30_000)
 	data := bytes.Repeat([]byte{byte('a' + n%26)}, n)
+	xattr := fmt.Sprint("user.", w.rand.IntN(2))
 	write := func(name string, flags int) func(string) error {
 		return func(d string) error {
 			f, err := os.OpenFile(d+name, os.O_CREATE|os.O_WRONLY|flags, 0o640)
@@ -178,7 +179,10 @@ func (w *walker) step(t *testing.T) {
 		func(d string) error { return os.Truncate(d+a, off) },
 		func(d string) error { return os.Chmod(d+a, 0o600|fs.FileMode(n%8)) },
 		func(d string) error { return os.Chtimes(d+a, time.Unix(off, 0), time.Unix(off, 5)) },
-	}[w.rand.IntN(12)]
+		func(d string) error { return unix.Lsetxattr(d+a, xattr, data[:n%200], n%3) },
+		func(d string) error { return unix.Lsetxattr(d+dir, xattr, data[:n%200], n%3) },
+		func(d string) error { return unix.Lremovexattr(d+a, xattr) },
+	}[w.rand.IntN(15)]
 	first := do(w.dirs[0])
 	if second := do(w.dirs[1]); !errors.Is(first, errnoOf(second)) {
 		t.Fatalf("in the volume: %v, in the directory: %v", first, second)
@@ -222,7 +226,7 @@ func describe(t *testing.T, top string) string {
 			target, lerr := os.Readlink(path)
 			content, err = []byte(target), lerr
 		}
-		fmt.Fprintf(&out, "%s %s %d links, %d bytes, sum %x\n", path[len(top):], i.Mode(), links, len(content), sum(content))
+		fmt.Fprintf(&out, "%s %s %d links, %d bytes, sum %x %s\n", path[len(top):], i.Mode(), links, len(content), sum(content), describeXattrs(t, path))
 		return err
 	}))
 	return out.String()

@@ -254,10 +254,16 @@ func (fs *fileSystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *f
 	if in.Valid&fuse.FATTR_LOCKOWNER != 0 {
 		by.Owners = []string{recordOwner(in.LockOwner)}
 	}
+	set := setAttr(in)
+	if in.Valid&fuse.FATTR_KILL_SUIDGID != 0 {
+		if err := fs.withoutSetuid(by, fh, &set); err != nil {
+			return fs.statusOfNode(&in.InHeader, err)
+		}
+	}
 	if in.Valid&fuse.FATTR_SIZE != 0 {
 		defer fs.resized(fs.resizing(in.NodeId, in.Size, true))
 	}
-	a, err := fs.c.Setattr(by, fh, f, setAttr(in))
+	a, err := fs.c.Setattr(by, fh, f, set)
 	if err != nil {
 		return fs.statusOfNode(&in.InHeader, err)
 	}

@@ -185,8 +185,14 @@ func (fs *fileSystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fu
 	case in.Mode != 0:
 		return fuse.Status(syscall.EOPNOTSUPP)
 	}
+	by := h.asAny(wait(cancel, &in.InHeader))
+	if in.Uid != 0 { // this request has no flag for it
+		if err := fs.clearSetuid(by, h); err != nil {
+			return status(err)
+		}
+	}
 	defer fs.resized(fs.resizing(h.ino, in.Offset+in.Length, false))
-	return status(h.f.Allocate(h.asAny(wait(cancel, &in.InHeader)), in.Offset, in.Length))
+	return status(h.f.Allocate(by, in.Offset, in.Length))
 }
 
 func (fs *fileSystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {

@@ -56,7 +56,7 @@ func TestPOSIX(t *testing.T) {
 		{"directories", directories}, {"links", links}, {"attributes", attributes}, {"large directory", largeDir},
 		{"listing while removing", removeAll}, {"listing while replacing", replaceAll}, {"random access", randomAccess}, {"special files", specials},
 		{"record locks", recordLocks}, {"flock", flocks}, {"lock wait is interruptible", lockWait}, {"names", names}, {"statfs", statfs},
-		{"ordinary user", ordinaryUser}, {"executable", executable}, {"allocate", allocates}, {"holes and extended attributes", version42},
+		{"ordinary user", ordinaryUser}, {"executable", executable}, {"allocate", allocates}, {"holes", holes}, {"extended attributes", xattrs},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -184,35 +184,35 @@ func TestAllocateAlone(t *testing.T) {
 	wantContent(t, v.mount(2)+"/f", "data\x00\x00")
 }
 
-// version42 is what only the kernel's client has. With FUSE, programs get the errors of a file system that has neither.
-func version42(t *testing.T, a, b string) {
+// holes are made and found only by the kernel's client. With FUSE, programs get the error of a file system that has none.
+func holes(t *testing.T, a, b string) {
 	const size = 1 << 20
 	must(t, os.WriteFile(a+"/f", bytes.Repeat([]byte("x"), 3*size), 0o644))
 	fa, fb := openBoth(t, a, b)
 	punched := unix.Fallocate(int(fa.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, size, size)
-	set := unix.Setxattr(a+"/f", "user.a", []byte("value"), 0)
 	if !kernelClient {
 		wantErr(t, punched, syscall.EOPNOTSUPP)
-		wantErr(t, set, syscall.EOPNOTSUPP)
 		return
 	}
-	must(t, errors.Join(punched, set))
+	must(t, punched)
 	hole, err := fb.Seek(0, unix.SEEK_HOLE)
 	must(t, err)
 	data, err := fb.Seek(hole, unix.SEEK_DATA)
 	if hole != size || data != 2*size || err != nil {
 		t.Errorf("a hole from %d to %d, %v", hole, data, err)
 	}
-	got := make([]byte, 100)
-	if n, err := unix.Getxattr(b+"/f", "user.a", got); err != nil || string(got[:n]) != "value" {
-		t.Errorf("the attribute is %q, %v", got, err)
-	}
-	if n, err := unix.Listxattr(b+"/f", got); err != nil || !strings.Contains(string(got[:n]), "user.a\x00") {
-		t.Errorf("the attributes are %q, %v", got, err)
-	}
-	must(t, unix.Removexattr(b+"/f", "user.a"))
 	must(t, exec.Command("cp", "-a", a+"/f", a+"/copy").Run()) // tries CLONE and COPY
 	wantContent(t, b+"/copy", strings.Repeat("x", size)+strings.Repeat("\x00", size)+strings.Repeat("x", size))
+}
+
+func xattrs(t *testing.T, a, b string) {
+	must(t, os.WriteFile(a+"/f", nil, 0o644))
+	must(t, unix.Setxattr(a+"/f", "user.a", []byte("value"), 0))
+	must(t, exec.Command("cp", "-a", b+"/f", b+"/copy").Run())
+	must(t, unix.Removexattr(b+"/f", "user.a"))
+	if removed, copied := describeXattrs(t, b+"/f"), describeXattrs(t, a+"/copy"); removed != "" || copied != `user.a="value"` {
+		t.Errorf("the file has %s, and its copy %s", removed, copied)
+	}
 }
 
 func appends(t *testing.T, a, b string) {
@@ -579,9 +579,7 @@ func as(t *testing.T, uid uint32, dir, script string) error {
 }
 
 func ordinaryUser(t *testing.T, a, b string) {
-	for d := filepath.Dir(filepath.Dir(a)); d != "/tmp" && d != "/"; d = filepath.Dir(d) {
-		must(t, os.Chmod(d, 0o755))
-	}
+	openToAll(t, filepath.Dir(a))
 	must(t, os.WriteFile(a+"/secret", []byte("x"), 0o600))
 	must(t, as(t, 1000, a, "echo hello > $D/mine && chmod 600 $D/mine"))
 	if as(t, 1000, b, "cat $D/secret") == nil || as(t, 1001, b, "cat $D/mine") == nil || as(t, 1001, b, "chmod 777 $D/mine") == nil {

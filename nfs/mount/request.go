@@ -31,6 +31,10 @@ const (
 	opStatfs      = 17
 	opRelease     = 18
 	opFsync       = 20
+	opSetxattr    = 21
+	opGetxattr    = 22
+	opListxattr   = 23
+	opRemovexattr = 24
 	opFlush       = 25
 	opInit        = 26
 	opOpendir     = 27
@@ -117,8 +121,34 @@ func (fs *fileSystem) execute(r *request) (st fuse.Status) {
 		var target []byte
 		target, st = fs.Readlink(r.cancel, r.InHeader)
 		r.filled(copy(r.room(len(target)), target))
+	case opSetxattr, opGetxattr, opListxattr, opRemovexattr:
+		st = fs.executeOnXattr(r)
 	default:
 		st = fs.executeOnName(r)
+	}
+	return st
+}
+
+func (fs *fileSystem) executeOnXattr(r *request) (st fuse.Status) {
+	if r.Opcode == opRemovexattr {
+		return fs.RemoveXattr(r.cancel, args[fuse.InHeader](r), r.name())
+	}
+	in, reply := args[xattrIn](r), ""
+	switch name := r.name(); r.Opcode {
+	case opSetxattr:
+		return fs.SetXattr(r.cancel, in, name, string(r.in))
+	case opGetxattr:
+		reply, st = fs.GetXattr(r.cancel, r.InHeader, name)
+	case opListxattr:
+		reply, st = fs.ListXattr(r.cancel, r.InHeader)
+	}
+	switch {
+	case in.Size == 0: // the caller asks how much room it needs
+		result[fuse.GetXAttrOut](r).Size = uint32(len(reply))
+	case len(reply) > int(in.Size):
+		return fuse.ERANGE
+	default:
+		r.filled(copy(r.room(len(reply)), reply))
 	}
 	return st
 }
@@ -189,9 +219,11 @@ const (
 	minorVersion  = 28 // of the protocol, that of Linux 4.20
 	maxBackground = 32 // requests for which no program waits, such as reads ahead
 
-	// wanted are the features that are used if the kernel has them. For the explicit invalidation see cache.go.
+	// wanted are the features that are used if the kernel has them. For the explicit invalidation see cache.go, for
+	// KILLPRIV setuid.go.
 	wanted = fuse.CAP_ASYNC_READ | fuse.CAP_BIG_WRITES | fuse.CAP_MAX_PAGES | fuse.CAP_PARALLEL_DIROPS | fuse.CAP_POSIX_LOCKS |
-		fuse.CAP_FLOCK_LOCKS | fuse.CAP_EXPLICIT_INVAL_DATA | fuse.CAP_INIT_EXT | fuse.CAP_DIRECT_IO_ALLOW_MMAP
+		fuse.CAP_FLOCK_LOCKS | fuse.CAP_EXPLICIT_INVAL_DATA | fuse.CAP_INIT_EXT | fuse.CAP_DIRECT_IO_ALLOW_MMAP |
+		fuse.CAP_HANDLE_KILLPRIV_V2
 )
 
 // initialize answers the first request.

@@ -51,7 +51,7 @@ func TestCallsWithoutARequestOfTheirOwn(t *testing.T) {
 		defer f.Close()
 		fd := int(f.Fd())
 		_, ioctl := unix.IoctlGetTermios(fd, unix.TCGETS)
-		_, xattr := unix.Fgetxattr(fd, "user.a", nil)
+		_, xattr := unix.Fgetxattr(fd, "security.capability", nil)
 		_, hole := unix.Seek(fd, 0, unix.SEEK_HOLE)
 		for call, errs := range map[string][2]error{
 			"ioctl":     {ioctl, unix.ENOTTY},

@@ -7,6 +7,9 @@ import (
 	"appliance/nfs/proto"
 )
 
+// From Linux 5.11 on, setuid bits are cleared here (FUSE_HANDLE_KILLPRIV_V2). If that were left to the kernel, it would ask
+// for the extended attribute security.capability before each write.
+
 // setuidBits returns the bits of a mode that a write without CAP_FSETID clears: S_ISUID, and S_ISGID if the group may
 // execute the file.
 func setuidBits(mode uint32) uint32 {
@@ -24,7 +27,17 @@ func (fs *fileSystem) noteMode(a *proto.Attr) {
 	}
 }
 
-// clearSetuid clears the setuidBits of a file before a direct write. For cached writes the kernel does it.
+// withoutSetuid adds to a change of owner or size that the setuidBits are cleared.
+func (fs *fileSystem) withoutSetuid(by client.Caller, fh []byte, set *proto.SetAttr) error {
+	a, err := fs.c.Getattr(by, fh)
+	if err == nil && setuidBits(a.Mode) != 0 && !set.Mask.Has(proto.AttrMode) {
+		set.Mask.Set(proto.AttrMode)
+		set.Mode = a.Mode &^ setuidBits(a.Mode)
+	}
+	return err
+}
+
+// clearSetuid clears the setuidBits of a file before a write.
 func (fs *fileSystem) clearSetuid(by client.Caller, h *handle) error {
 	fs.mu.Lock()
 	n := fs.nodes[h.ino]

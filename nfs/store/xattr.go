@@ -27,7 +27,7 @@ func (n *inode) xattrs() (out []Xattr) {
 }
 
 // Xattrs returns the extended attributes of an inode.
-func (v *Volume) Xattrs(ino Ino) ([]Xattr, error) {
+func (v *Tree) Xattrs(ino Ino) ([]Xattr, error) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	n, err := v.get(ino)
@@ -39,7 +39,7 @@ func (v *Volume) Xattrs(ino Ino) ([]Xattr, error) {
 
 // SetXattr sets an extended attribute. how is a proto.Xattr constant. All of an inode together have at most
 // proto.MaxTarget bytes.
-func (v *Volume) SetXattr(ino Ino, x Xattr, how uint32, o Origin) (lsn uint64, err error) {
+func (v *Tree) SetXattr(ino Ino, x Xattr, how uint32, o Origin) (lsn uint64, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	n, err := v.get(ino)
