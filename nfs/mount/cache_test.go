@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -309,4 +310,26 @@ func TestWriteDoesNotWaitForItsOwnPage(t *testing.T) {
 			}
 		}
 	})
+}
+
+// What a thread has read, it has read before its write. So there is no reason to find out whether the page is locked.
+func TestWriteDoesNotWaitAfterAReadOfItsThread(t *testing.T) {
+	dir, _ := besideAReader(t)
+	f := openReadWrite(t, dir+"/f")
+	appender, err := os.OpenFile(f.Name(), os.O_WRONLY|os.O_APPEND, 0)
+	must(t, err)
+	defer appender.Close()
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	for range 20 { // the machine may be busy
+		_, err := appender.WriteString("drops the page")
+		time.Sleep(50 * dropAfter)
+		first(t, f)
+		must(t, errors.Join(err, unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)))
+		begun := time.Now()
+		if _, err := f.WriteAt([]byte{1}, 0); err == nil && time.Since(begun) < lockedTime {
+			return
+		}
+	}
+	t.Error("each write has waited")
 }

@@ -127,7 +127,7 @@ func (fs *fileSystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) 
 		by = h.as(by, in.LockOwner)
 	} else {
 		by = h.asAny(by)
-		fs.filling(h.ino, in.Offset, len(buf))
+		fs.filling(in.Pid, h.ino, in.Offset, len(buf))
 	}
 	n, err := h.f.Read(by, in.Offset, buf)
 	if err != nil {
@@ -170,7 +170,7 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 	if h.flags&fuse.FOPEN_DIRECT_IO != 0 {
 		fs.outdate(h.ino)
 	} else if !paged {
-		fs.repair(h.ino, in.Offset, in.Offset+uint64(len(data)))
+		fs.repair(in.Pid, h.ino, in.Offset, in.Offset+uint64(len(data)))
 	}
 	fs.forget(h, in.Offset, len(data), paged)
 	return uint32(len(data)), fuse.OK

@@ -22,7 +22,10 @@ type refill struct {
 }
 
 // filled is a range of pages that was read when cachedData.drops had that value.
-type filled struct{ from, to, drops uint64 }
+type filled struct {
+	from, to, drops uint64
+	thread          uint32 // that has read them; 0: unknown
+}
 
 // noWrite is called at a moment when no write is on its way.
 func (d *cachedData) noWrite() { d.refill = refill{dropped: d.dropping > 0 || d.due > 0} }
@@ -43,22 +46,22 @@ func (fs *fileSystem) dropRange(ino uint64, d *cachedData, off, end uint64) {
 			continue
 		}
 		if f.from < off {
-			left = append(left, filled{f.from, min(f.to, off), f.drops})
+			left = append(left, filled{f.from, min(f.to, off), f.drops, f.thread})
 		}
 		if f.to > end {
-			left = append(left, filled{max(f.from, end), f.to, f.drops})
+			left = append(left, filled{max(f.from, end), f.to, f.drops, f.thread})
 		}
 	}
 	d.fills = left
 }
 
 // filling is called before data is read for the page cache.
-func (fs *fileSystem) filling(ino, off uint64, n int) {
+func (fs *fileSystem) filling(thread uint32, ino, off uint64, n int) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	if d := fs.cached[ino]; d != nil && (d.dropped || d.version.Open == 0) {
-		if d.fills = append(d.fills, filled{off, off + uint64(n), d.drops}); len(d.fills) > maxFills {
-			d.fills = []filled{{0, math.MaxInt64, d.drops}}
+		if d.fills = append(d.fills, filled{off, off + uint64(n), d.drops, thread}); len(d.fills) > maxFills {
+			d.fills = []filled{{0, math.MaxInt64, d.drops, 0}}
 		}
 	}
 }
@@ -68,7 +71,7 @@ func (fs *fileSystem) filling(ino, off uint64, n int) {
 //
 // If the write ends in a page that was not cached, that is locked until the reply. It is not known whether it was, so the
 // wait is short. Without a version that is the usual case, and this page is left to forget.
-func (fs *fileSystem) repair(ino, off, end uint64) {
+func (fs *fileSystem) repair(thread uint32, ino, off, end uint64) {
 	page, limit := uint64(os.Getpagesize()), repairTime
 	fs.mu.Lock()
 	d := fs.cached[ino]
@@ -81,7 +84,10 @@ func (fs *fileSystem) repair(ino, off, end uint64) {
 	}
 	from, to := end, off
 	for _, f := range d.fills {
-		if f.from < end && f.to > off {
+		if f.thread == thread && thread != 0 { // it has read before it changed the last page
+			f.to = min(f.to, unlocked)
+		}
+		if max(f.from, off) < min(f.to, end) {
 			from, to = min(from, f.from), max(to, f.to)
 		}
 	}
