@@ -32,7 +32,7 @@ type cachedData struct {
 	opens    int               // whose data it caches
 	version  proto.DataVersion // of the data; zero: it is dropped after each use
 	dropping int               // calls of drop that run or wait: there may still be data of an earlier version
-	due      int               // ranges that forget has yet to drop
+	due      int               // ranges that forget or announce have yet to drop
 	drops    uint64            // calls of dropRange until now
 	outdated bool              // see outdate
 	refill

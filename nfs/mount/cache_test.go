@@ -2,14 +2,15 @@ package mount
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os"
 	"os/exec"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 	"unsafe"
@@ -45,6 +46,12 @@ func TestFollowingWhatAnotherHostAppends(t *testing.T) {
 	}
 }
 
+// spin waits more exactly than a sleep.
+func spin(d time.Duration) {
+	for begun := time.Now(); time.Since(begun) < d; {
+	}
+}
+
 // The end of a file is asked for at about the time when the data of a read is dropped.
 func TestEndOfAFileUnderALock(t *testing.T) {
 	cached, other := cachedAndOther(t)
@@ -53,8 +60,7 @@ func TestEndOfAFileUnderALock(t *testing.T) {
 		must(t, errors.Join(other.Truncate(size), lock(cached, unix.F_WRLCK)))
 		_, err := cached.ReadAt(make([]byte, 1), 0)
 		must(t, err)
-		for begun := time.Now(); time.Since(begun) < dropAfter*time.Duration(70+i%50)/100; { // a sleep is not that exact
-		}
+		spin(dropAfter * time.Duration(70+i%50) / 100)
 		if end, err := cached.Seek(0, io.SeekEnd); end != size {
 			t.Fatalf("it ends at %d, not %d: %v", end, size, err)
 		}
@@ -251,25 +257,55 @@ func TestWriteIsReadBackBesideAnAppender(t *testing.T) {
 	readBack(t, f, func() { appender.ReadAt(make([]byte, 1), 0); time.Sleep(3 * dropAfter) })
 }
 
-// readBack writes and reads a page for a while. Other threads read it, too, and have it dropped.
-func readBack(t *testing.T, f *os.File, drop func()) {
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-	var others sync.WaitGroup
-	defer others.Wait()
-	defer cancel()
-	for _, disturb := range []func(){drop, func() { f.ReadAt(make([]byte, 1), 0) }} {
-		others.Go(func() {
-			for ctx.Err() == nil {
-				disturb()
+// together calls each function again and again for a while, all at the same time.
+func together(t *testing.T, loops ...func()) {
+	var all sync.WaitGroup
+	begun := time.Now()
+	for _, do := range loops {
+		all.Go(func() {
+			for do(); time.Since(begun) < 2*time.Second && !t.Failed(); {
+				do()
 			}
 		})
 	}
-	for i := byte(0); ctx.Err() == nil; i++ {
+	all.Wait()
+}
+
+// readBack writes and reads a page for a while. Other threads read it, too, and have it dropped.
+func readBack(t *testing.T, f *os.File, drop func()) {
+	var i byte
+	together(t, drop, func() { f.ReadAt(make([]byte, 1), 0) }, func() {
+		i++
 		_, err := f.WriteAt(bytes.Repeat([]byte{i}, os.Getpagesize()), 0)
-		if got := first(t, f); got != i {
-			t.Fatalf("wrote %d and read %d, %v", i, got, err)
+		var got [1]byte
+		if _, failed := f.ReadAt(got[:], 0); failed != nil || got[0] != i {
+			t.Errorf("wrote %d and read %d, %v", i, got[0], errors.Join(err, failed))
 		}
-	}
+	})
+}
+
+// One host fills what the other one has just added to a file, while its other threads learn of the new size.
+func TestWritesToAFileThatAnotherHostExtends(t *testing.T) {
+	withAnotherWriter(t, func(t *testing.T, here, there [2]*os.File) {
+		f := here[0]
+		var end atomic.Int64
+		fill := func() {
+			n := []int64{4096 - end.Load()%4096, 4096, 100}[rand.N(3)]
+			off := end.Add(n) - n
+			err := unix.Fallocate(int(there[0].Fd()), 0, off, n)
+			spin(rand.N(300 * time.Microsecond))
+			if _, failed := f.WriteAt(bytes.Repeat([]byte{1}, int(n)), off); err != nil || failed != nil {
+				t.Error(err, failed)
+			}
+		}
+		together(t, fill, func() { f.Stat() }, func() { f.ReadAt(make([]byte, 1), end.Load()-1) })
+		must(t, lock(f, unix.F_RDLCK))
+		for _, f := range []*os.File{there[0], f} {
+			if got, err := io.ReadAll(f); int64(bytes.Count(got, []byte{1})) != end.Load() {
+				t.Errorf("%s has %d of %d bytes, %v", f.Name(), bytes.Count(got, []byte{1}), end.Load(), err)
+			}
+		}
+	})
 }
 
 func TestChangedFileIsOpenedTwiceAtOnce(t *testing.T) {

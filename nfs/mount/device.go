@@ -230,21 +230,27 @@ func (d *device) interrupt(unique uint64) bool {
 
 // drop makes the kernel drop cached data of an inode; n is 0 for all after off. It may wait for requests that use the data.
 func (d *device) drop(ino uint64, off, n int64) {
-	d.notify(fuse.NOTIFY_INVAL_INODE, fuse.NotifyInvalInodeOut{Ino: ino, Off: off, Length: n})
+	d.notify(fuse.NOTIFY_INVAL_INODE, fuse.NotifyInvalInodeOut{Ino: ino, Off: off, Length: n}, 0)
 }
 
-// extend tells the kernel that a file has at least this size. It takes that only with data.
-func (d *device) extend(ino, size uint64, last byte) {
-	d.notify(fuse.NOTIFY_STORE_CACHE, fuse.NotifyStoreOut{Nodeid: ino, Offset: size - 1, Size: 1}, last)
+// extend tells the kernel that a file has at least this size. It takes that only from a message that stores data in its
+// cache, where that would replace the data of a write that is on its way. So the data is missing: the kernel sets the size
+// first, and then returns EFAULT. See findings/fuse-store-replaces-write.sh.
+func (d *device) extend(ino, size uint64) {
+	d.notify(fuse.NOTIFY_STORE_CACHE, fuse.NotifyStoreOut{Nodeid: ino, Offset: size - 1, Size: 1}, 1)
 }
 
-// notify sends a message about an inode. The kernel then ignores the attributes in replies to its running requests.
-func (d *device) notify(kind int32, body any, data ...byte) {
+// notify sends a message about an inode, followed by missing bytes that the kernel cannot read. It then ignores the
+// attributes in replies to its running requests.
+func (d *device) notify(kind int32, body any, missing int) {
 	head := fuse.OutHeader{Status: -kind}
-	head.Length = uint32(binary.Size(head) + binary.Size(body) + len(data))
-	var b []byte
-	for _, part := range []any{head, body, data} {
-		b, _ = binary.Append(b, binary.NativeEndian, part) // all have a fixed size
-	}
-	_ = d.conn.Control(func(fd uintptr) { _, _ = syscall.Write(int(fd), b) }) // fails if the kernel does not know the inode any more
+	head.Length = uint32(binary.Size(head) + binary.Size(body) + missing)
+	b, _ := binary.Append(nil, binary.NativeEndian, head) // both have a fixed size
+	b, _ = binary.Append(b, binary.NativeEndian, body)
+	parts := [2]syscall.Iovec{{Base: &b[0]}}
+	parts[0].SetLen(len(b))
+	parts[1].SetLen(missing)
+	_ = d.conn.Control(func(fd uintptr) { // fails if the kernel does not know the inode any more
+		syscall.Syscall(syscall.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&parts)), uintptr(len(parts)))
+	})
 }

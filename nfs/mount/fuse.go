@@ -174,7 +174,7 @@ func (fs *fileSystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name stri
 	} else if err != nil {
 		return st
 	}
-	fs.announce(cancel, h, &a, asked)
+	fs.announce(&a, asked)
 	fs.enter(&a, out)
 	return fuse.OK
 }
@@ -197,7 +197,7 @@ func (fs *fileSystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *f
 	} else if err != nil {
 		return st
 	}
-	fs.announce(cancel, &in.InHeader, &a, asked)
+	fs.announce(&a, asked)
 	fs.noteMode(&a)
 	fill(&a, &out.Attr)
 	out.SetTimeout(fs.valid())

@@ -1,9 +1,9 @@
 package mount
 
 import (
-	"appliance/nfs/proto"
+	"math"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
+	"appliance/nfs/proto"
 )
 
 // If another host makes a cached file longer, the kernel still has zeros after the old end. And it misses the new size if
@@ -42,23 +42,22 @@ func (fs *fileSystem) resized(s *knownSize) {
 
 // announce is called before a reply with attributes, which were requested when fileSystem.changes was asked. It never acts
 // on changes of this host: its programs may use the new bytes already.
-func (fs *fileSystem) announce(cancel <-chan struct{}, h *fuse.InHeader, a *proto.Attr, asked uint64) {
+func (fs *fileSystem) announce(a *proto.Attr, asked uint64) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	n := fs.nodes[a.Fileid]
 	current := func() bool { return n != nil && n.size.changing == 0 && n.size.changed <= asked }
 	if current() && n.data.opens > 0 && a.Size > n.size.bytes && fs.c.Exclusive() == 0 {
-		f, old := n.file, int64(n.size.bytes)
-		fs.mu.Unlock()
-		fs.kernel.drop(a.Fileid, old, 0)
-		var last [1]byte
-		got, _ := f.Read(wait(cancel, h), a.Size-1, last[:]) // nothing if it was truncated or closed meanwhile
-		if fs.mu.Lock(); got == 1 && current() && a.Size > n.size.bytes {
+		old := n.size.bytes
+		n.data.due++
+		fs.dropRange(a.Fileid, &n.data, old, math.MaxInt64)
+		if current() && a.Size > n.size.bytes {
 			fs.mu.Unlock()
-			fs.kernel.extend(a.Fileid, a.Size, last[0])
-			fs.kernel.drop(a.Fileid, old, 0) // that byte
+			fs.kernel.extend(a.Fileid, a.Size)
 			fs.mu.Lock()
+			fs.dropRange(a.Fileid, &n.data, old, math.MaxInt64) // what was read with the old size
 		}
+		n.data.due--
 	}
 	if current() {
 		n.size.bytes = a.Size
