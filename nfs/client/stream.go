@@ -276,7 +276,7 @@ func (b *batch) finish(r *xdr.Decoder) {
 	for n := r.Count(math.MaxInt32, 8); n > 0; n-- {
 		d.c.spoil(r.U64())
 	}
-	if free < proto.LowDelegatedSpace || d.tree.Inodes() > proto.MaxDelegatedInodes {
+	if free < proto.LowDelegatedSpace || d.tree.Files() > proto.MaxDelegatedFiles {
 		d.leave()
 	}
 	b.answered()

@@ -38,5 +38,5 @@ const (
 	MaxChanges        = 4096 // in one request
 )
 
-// MaxDelegatedInodes is how many files a delegated volume may have: the client keeps them in memory. Only tests change it.
-var MaxDelegatedInodes = 200_000
+// MaxDelegatedFiles is how many files a delegated volume may have: the client keeps them in memory. Only tests change it.
+var MaxDelegatedFiles uint64 = 200_000

@@ -219,8 +219,8 @@ func (x *export) mayDelegate(cl *client) bool {
 	if x.o.Delegate != nil && !x.o.Delegate() {
 		return false
 	}
-	u := x.vol.Usage() // clients of older releases do not know the limit for files
-	return u.Inodes <= uint64(proto.MaxDelegatedInodes) && u.FreeFiles > 0 && x.vol.DiskFree() >= proto.MinDelegatedSpace
+	free := x.vol.Usage().FreeFiles // clients of older releases do not know the limit for files
+	return x.vol.Files() <= proto.MaxDelegatedFiles && free > 0 && x.vol.DiskFree() >= proto.MinDelegatedSpace
 }
 
 func (d *delegation) readTable(off uint64, e *xdr.Encoder) {

@@ -718,12 +718,12 @@ func TestAloneAndTheServerForgets(t *testing.T) {
 
 // A host that creates many files must not need memory without limit.
 func TestAloneWithTooManyFiles(t *testing.T) {
-	defer func(max int) { proto.MaxDelegatedInodes = max }(proto.MaxDelegatedInodes)
-	proto.MaxDelegatedInodes = 300
+	defer func(max uint64) { proto.MaxDelegatedFiles = max }(proto.MaxDelegatedFiles)
+	proto.MaxDelegatedFiles = 300
 	synctest.Test(t, func(t *testing.T) {
 		r := newTimelessRig(t)
 		vol := mustExport(r).vol
-		for i := range proto.MaxDelegatedInodes - 1 {
+		for i := range proto.MaxDelegatedFiles - 1 {
 			_, _, err := vol.Create(store.Root, fmt.Sprint(i), store.Record{Kind: proto.Fifo})
 			must(t, errors.Join(err, vol.FlushLarge()))
 		}
@@ -735,6 +735,39 @@ func TestAloneWithTooManyFiles(t *testing.T) {
 			t.Error("the host keeps the volume")
 		}
 	})
+}
+
+// Nor for what few files can have.
+func TestAloneWithTooLargeATable(t *testing.T) {
+	defer func(max uint64) { proto.MaxDelegatedFiles = max }(proto.MaxDelegatedFiles)
+	proto.MaxDelegatedFiles = 300
+	for kind, add := range map[string]func(h *host, name string, fh []byte) error{
+		"hard links": func(h *host, name string, fh []byte) (err error) {
+			for i := 0; i < 8 && err == nil; i++ {
+				_, err = h.Link(never, fh, nil, fmt.Sprint(name, "-", i))
+			}
+			return err
+		},
+		"attributes": func(h *host, _ string, fh []byte) error {
+			return h.SetXattr(never, fh, "a", strings.Repeat("x", proto.MaxTarget/2), proto.XattrEither)
+		},
+	} {
+		t.Run(kind, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				a := newTimelessRig(t).host("a")
+				a.take()
+				for i := range proto.MaxDelegatedFiles / 4 {
+					f, made, err := a.Create(never, nil, fmt.Sprint(i), proto.SetAttr{}, false, [8]byte{})
+					must(t, err)
+					must(t, errors.Join(add(a, fmt.Sprint(i), made.FH), f.Close(never)))
+				}
+				time.Sleep(time.Minute)
+				if a.Exclusive() != 0 {
+					t.Error("the host keeps the volume")
+				}
+			})
+		})
+	}
 }
 
 // Hosts use a volume one after the other, while its server crashes and the network fails. Each must find what the

@@ -74,8 +74,7 @@ func (t *Table) apply(r *Record) error {
 	case OpWrite:
 		t.applyWrite(n, r)
 	case OpFree:
-		t.bytes -= n.Size
-		delete(t.inodes, r.Ino)
+		t.remove(n)
 	default:
 		return fmt.Errorf("unknown operation %d", r.Op)
 	}
@@ -123,7 +122,7 @@ func (t *Table) applyCreate(r *Record) error {
 	}
 	n.touch(r)
 	t.bytes += n.Size
-	t.inodes[r.Ino] = n
+	t.add(n)
 	t.nextIno = r.Ino + 1
 	t.names++
 	d.dir.add(r.Name, r.Ino)
@@ -138,8 +137,7 @@ func (t *Table) drop(d *inode, ino Ino, r *Record) {
 	t.names--
 	if n.dir != nil {
 		d.Nlink--
-		t.bytes -= n.Size
-		delete(t.inodes, ino)
+		t.remove(n)
 		return
 	}
 	n.Nlink--
@@ -233,6 +231,7 @@ func (t *Table) applySet(n *inode, r *Record) {
 		n.Mtime = r.Set.Mtime
 	}
 	if m.Has(proto.AttrXattrSupport) {
+		t.targets += uint64(len(r.Target) - len(n.target))
 		n.target = r.Target
 	}
 	n.touch(r)

@@ -80,7 +80,7 @@ func DecodeTable(b []byte) (*Table, error) {
 	t.lsn, t.epoch, t.nextIno, t.bytes = d.U64(), d.U64(), Ino(d.U64()), d.U64()
 	for n := d.U64(); n > 0 && d.Err() == nil; n-- {
 		i := decodeInode(d)
-		t.inodes[i.Ino] = i
+		t.add(i)
 		if i.dir != nil {
 			t.names += uint64(len(i.dir.names))
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -83,6 +84,55 @@ func TestQuotaLimitsFiles(t *testing.T) {
 	defer v.Close()
 	if _, _, err := v.Lookup(Root, "old"); err != nil {
 		t.Error(err)
+	}
+}
+
+// Extended attributes and the targets of symbolic links are in memory, too, and do not count as the size of a file.
+func TestQuotaLimitsTargets(t *testing.T) {
+	long := strings.Repeat("x", proto.MaxTarget/2)
+	withXattr := func(kind uint32) func(*Volume, string) error {
+		return func(v *Volume, name string) error {
+			a, _, err := v.Create(Root, name, Record{Kind: kind})
+			for _, attr := range []Xattr{{"a", long}, {"a", long + "1234"}, {"b", ""}} {
+				if err == nil {
+					_, err = v.SetXattr(a.Ino, attr, proto.XattrEither, Origin{})
+				}
+			}
+			return err
+		}
+	}
+	for kind, add := range map[string]func(v *Volume, name string) error{
+		"files": withXattr(proto.Reg), "directories": withXattr(proto.Dir),
+		"links": func(v *Volume, name string) error {
+			_, _, err := v.Create(Root, name, Record{Kind: proto.Lnk, Target: long})
+			return err
+		},
+	} {
+		t.Run(kind, func(t *testing.T) {
+			v := open(t, t.TempDir(), Options{MaxBytes: minFiles * bytesPerFile})
+			defer v.Close()
+			n := 0
+			for ; add(v, fmt.Sprint(n)) == nil; n++ {
+			}
+			if most := minFiles * targetPerFile / len(long); n > most || n < most*9/10 || v.Usage().FreeFiles != 0 {
+				t.Errorf("%d fit, and %d files are free; want about %d", n, v.Usage().FreeFiles, most)
+			}
+			if decoded, err := DecodeTable(v.t.Encode()); err != nil || decoded.files() != v.Files() {
+				t.Errorf("a snapshot counts other than %d: %v", v.Files(), err)
+			}
+			entries, _, _ := v.Readdir(Root, 0, minFiles)
+			if _, err := v.SetXattr(entries[0].Ino, Xattr{"a", "less"}, proto.XattrEither, Origin{}); err == syscall.ENOSPC {
+				t.Error("an attribute cannot get smaller")
+			}
+			for _, e := range entries {
+				if _, err := v.Remove(Root, e.Name, Origin{}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if v.t.targets != 0 {
+				t.Errorf("an empty volume has %d bytes of them", v.t.targets)
+			}
+		})
 	}
 }
 

@@ -106,6 +106,7 @@ type Table struct {
 	epoch   uint64
 	bytes   uint64 // sum of file sizes
 	names   uint64 // in all directories; not encoded
+	targets uint64 // bytes of inode.target in all inodes; not encoded
 	clients map[string]bool
 	origins map[proto.SessionID]map[uint32]*slotOps
 }
@@ -123,8 +124,26 @@ func emptyTable() *Table {
 		origins: map[proto.SessionID]map[uint32]*slotOps{}}
 }
 
-// files returns the number of inodes, or that of names if hard links make it larger.
-func (t *Table) files() uint64 { return max(uint64(len(t.inodes)), t.names+1) }
+// targetPerFile is how many bytes of symbolic links and extended attributes need about as much memory as a file.
+const targetPerFile = 256
+
+// files returns the number of inodes, or more if hard links, symbolic links or extended attributes need the memory of more.
+func (t *Table) files() uint64 {
+	return max(uint64(len(t.inodes)), t.names+1, t.targets/targetPerFile)
+}
+
+// add adds an inode, without a name.
+func (t *Table) add(n *inode) {
+	t.inodes[n.Ino] = n
+	t.targets += uint64(len(n.target))
+}
+
+// remove removes an inode that has no name.
+func (t *Table) remove(n *inode) {
+	delete(t.inodes, n.Ino)
+	t.bytes -= n.Size
+	t.targets -= uint64(len(n.target))
+}
 
 // LSN is the sequence number of the last applied record.
 func (t *Table) LSN() uint64 { return t.lsn }

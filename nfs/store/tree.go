@@ -135,7 +135,7 @@ func (v *Tree) checkCreate(r *Record) (settled uint64, err error) {
 	if d.Nlink >= maxLinks && r.Kind == proto.Dir {
 		return 0, syscall.EMLINK
 	}
-	if err := v.roomForName(uint64(len(r.Target))); err != nil {
+	if err := v.roomInTable(uint64(len(r.Target))); err != nil {
 		return 0, err
 	}
 	r.Ino = v.t.nextIno
@@ -163,8 +163,8 @@ func FileLimit(quota uint64) uint64 {
 	return min(maxFiles, max(minFiles, quota/bytesPerFile))
 }
 
-// roomForName is room for one more file or hard link. A client that has the volume for itself has checked the limit.
-func (v *Tree) roomForName(n uint64) error {
+// roomInTable is room for what counts as a file, see Table.files. A client that has the volume for itself has checked the limit.
+func (v *Tree) roomInTable(n uint64) error {
 	if !v.delegated && v.t.files() >= v.fileLimit() {
 		return syscall.ENOSPC
 	}
@@ -309,7 +309,7 @@ func (v *Tree) checkLink(r *Record) (settled uint64, err error) {
 	case d.dir.names[r.Name] != nil:
 		return d.Settled, syscall.EEXIST
 	}
-	return 0, v.roomForName(0)
+	return 0, v.roomInTable(0)
 }
 
 func (v *Tree) checkSize(n *inode, size uint64) error {
@@ -370,11 +370,12 @@ func (v *Tree) changeData(r *Record) (old, lsn uint64, err error) {
 	return old, lsn, err
 }
 
-// Inodes returns their number.
-func (v *Tree) Inodes() int {
+// Files returns the number that FileLimit limits: that of the inodes, or more if hard links, symbolic links or extended
+// attributes need the memory of more.
+func (v *Tree) Files() uint64 {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	return len(v.t.inodes)
+	return v.t.files()
 }
 
 // Attr returns an inode's attributes.

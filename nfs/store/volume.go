@@ -351,7 +351,7 @@ type Usage struct {
 	Inodes, Bytes, LSN, Epoch uint64
 	LogBytes                  int64
 	Free, Total               uint64 // of the disk or the quota
-	FreeFiles, MaxFiles       uint64 // hard links count, too
+	FreeFiles, MaxFiles       uint64 // as Tree.Files counts them
 }
 
 // DiskFree returns how many of the disk's free bytes the volume may use: not the reserve, and not a margin for smaller

@@ -38,7 +38,7 @@ func (v *Tree) Xattrs(ino Ino) ([]Xattr, error) {
 }
 
 // SetXattr sets an extended attribute. how is a proto.Xattr constant. All of an inode together have at most
-// proto.MaxTarget bytes.
+// proto.MaxTarget bytes; more is E2BIG. At the FileLimit, more than it has is ENOSPC.
 func (v *Tree) SetXattr(ino Ino, x Xattr, how uint32, o Origin) (lsn uint64, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -70,10 +70,13 @@ func (v *Tree) SetXattr(ino Ino, x Xattr, how uint32, o Origin) (lsn uint64, err
 	if e.Len() > proto.MaxTarget {
 		return 0, syscall.E2BIG
 	}
-	if how != proto.XattrRemove {
-		if err := v.room(uint64(e.Len())); err != nil {
-			return 0, err
-		}
+	if e.Len() > len(n.target) {
+		err = v.roomInTable(uint64(e.Len()))
+	} else if how != proto.XattrRemove {
+		err = v.room(uint64(e.Len()))
+	}
+	if err != nil {
+		return 0, err
 	}
 	return v.commit(&Record{Op: OpSetAttr, Time: v.now(), Ino: ino, Origin: o, Target: string(e.B),
 		Set: proto.SetAttr{Mask: proto.Bits(proto.AttrXattrSupport)}})
