@@ -115,6 +115,12 @@ func TestRemovedWhileOpen(t *testing.T) {
 			if _, err := f.Stat(); err != nil {
 				t.Error(err)
 			}
+			if n, err := unix.Flistxattr(int(f.Fd()), nil); n != 0 || err != nil {
+				t.Errorf("the attributes of %s: %d, %v", f.Name(), n, err)
+			}
+			if _, err := unix.Fgetxattr(int(f.Fd()), "user.a", nil); err != unix.ENODATA {
+				t.Errorf("an attribute of %s: %v", f.Name(), err)
+			}
 		}
 		if err := unix.Unlinkat(int(sub.Fd()), "x", 0); err != syscall.ENOENT {
 			t.Errorf("a name in it: %v", err)
@@ -198,9 +204,11 @@ func openToAll(t *testing.T, dir string) {
 }
 
 func TestWhichChangesOfRootRemovePrivileges(t *testing.T) {
+	const without = "setpriv --bounding-set -fsetid " // as in a container with cap_drop
 	aloneAndShared(t, func(t *testing.T, dir string) {
 		for change, want := range map[string]string{
 			"echo 1<>f": "6755", "echo >>f": "6755", ": >f": "6755", "fallocate -l 99 f": "6755", "touch f": "6755",
+			without + "fallocate -l 99 f": "755", without + "truncate -s 1 f": "755", without + "sh -c 'echo 1<>f'": "755",
 			"chown 5 f": "755", "chgrp 5 f": "755", "chmod g-x f; chown 5 f": "2745", "rm f; mkdir -m 6755 f; chown 5 f": "6755",
 		} {
 			out, err := exec.Command("sh", "-ec", `cd "$0"; rm -rf f; echo >f; chmod 6755 f; `+change+"; stat -c %a f", dir).CombinedOutput()
@@ -209,6 +217,20 @@ func TestWhichChangesOfRootRemovePrivileges(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestNewOwnerGetsNoPrivilegesFromAnotherHost(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	f, err := os.Create(v.mount(1) + "/f")
+	must(t, err)
+	defer f.Close()
+	other := v.mount(2) + "/f"
+	must(t, errors.Join(unix.Chmod(other, 0o4755), f.Chown(5, -1)))
+	var st unix.Stat_t
+	if err := unix.Stat(other, &st); err != nil || st.Mode&0o7777 != 0o755 {
+		t.Errorf("the mode is %#o, %v", st.Mode, err)
+	}
 }
 
 func TestWriteOfAUserRemovesPrivileges(t *testing.T) {

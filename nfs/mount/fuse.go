@@ -256,7 +256,7 @@ func (fs *fileSystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *f
 	}
 	set := setAttr(in)
 	if in.Valid&fuse.FATTR_KILL_SUIDGID != 0 {
-		if err := fs.withoutSetuid(by, fh, &set); err != nil {
+		if err := fs.withoutSetuid(by, in.NodeId, &set); err != nil {
 			return fs.statusOfNode(&in.InHeader, err)
 		}
 	}

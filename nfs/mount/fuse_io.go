@@ -186,7 +186,7 @@ func (fs *fileSystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fu
 		return fuse.Status(syscall.EOPNOTSUPP)
 	}
 	by := h.asAny(wait(cancel, &in.InHeader))
-	if in.Uid != 0 { // this request has no flag for it
+	if !keepsSetuid(&in.InHeader) { // this request has no flag for it
 		if err := fs.clearSetuid(by, h); err != nil {
 			return status(err)
 		}

@@ -5,10 +5,14 @@ import (
 
 	"appliance/nfs/client"
 	"appliance/nfs/proto"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 )
 
 // From Linux 5.11 on, setuid bits are cleared here (FUSE_HANDLE_KILLPRIV_V2). If that were left to the kernel, it would ask
-// for the extended attribute security.capability before each write.
+// for the extended attribute security.capability before each write. So it asks only before a change of size or owner, and
+// before the first write after it has got new attributes.
 
 // setuidBits returns the bits of a mode that a write without CAP_FSETID clears: S_ISUID, and S_ISGID if the group may
 // execute the file.
@@ -27,10 +31,35 @@ func (fs *fileSystem) noteMode(a *proto.Attr) {
 	}
 }
 
-// withoutSetuid adds to a change of owner or size that the setuidBits are cleared.
-func (fs *fileSystem) withoutSetuid(by client.Caller, fh []byte, set *proto.SetAttr) error {
+// knownSetuid returns the server's handle of a node, and whether its last known mode has setuidBits.
+func (fs *fileSystem) knownSetuid(ino uint64) (fh []byte, setuid bool) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	if n := fs.nodes[ino]; n != nil {
+		return n.fh, n.setuid
+	}
+	return nil, false
+}
+
+// keepsSetuid reports whether the caller of a request has CAP_FSETID. Other users than root have it only in a user namespace
+// of their own, where it does not count.
+func keepsSetuid(h *fuse.InHeader) bool {
+	var caps [2]unix.CapUserData
+	return h.Uid == 0 && h.Pid != 0 &&
+		unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3, Pid: int32(h.Pid)}, &caps[0]) == nil &&
+		caps[0].Effective&(1<<unix.CAP_FSETID) != 0
+}
+
+// withoutSetuid adds to a change of owner or size that the setuidBits are cleared. The kernel asks for that whatever the mode is.
+// As for a write, a truncation relies on the last known one; a new owner must not get bits that another host has set since.
+func (fs *fileSystem) withoutSetuid(by client.Caller, ino uint64, set *proto.SetAttr) error {
+	fh, setuid := fs.knownSetuid(ino)
+	owner := set.Mask.Has(proto.AttrOwner) || set.Mask.Has(proto.AttrGroup)
+	if !setuid && !owner || set.Mask.Has(proto.AttrMode) {
+		return nil
+	}
 	a, err := fs.c.Getattr(by, fh)
-	if err == nil && setuidBits(a.Mode) != 0 && !set.Mask.Has(proto.AttrMode) {
+	if err == nil && setuidBits(a.Mode) != 0 {
 		set.Mask.Set(proto.AttrMode)
 		set.Mode = a.Mode &^ setuidBits(a.Mode)
 	}
@@ -39,16 +68,13 @@ func (fs *fileSystem) withoutSetuid(by client.Caller, fh []byte, set *proto.SetA
 
 // clearSetuid clears the setuidBits of a file before a write.
 func (fs *fileSystem) clearSetuid(by client.Caller, h *handle) error {
-	fs.mu.Lock()
-	n := fs.nodes[h.ino]
-	setuid := n != nil && n.setuid
-	fs.mu.Unlock()
+	fh, setuid := fs.knownSetuid(h.ino)
 	if !setuid {
 		return nil
 	}
-	a, err := fs.c.Getattr(by, n.fh)
+	a, err := fs.c.Getattr(by, fh)
 	if err == nil && setuidBits(a.Mode) != 0 {
-		a, err = fs.c.Setattr(by, n.fh, h.f, proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: a.Mode &^ setuidBits(a.Mode)})
+		a, err = fs.c.Setattr(by, fh, h.f, proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: a.Mode &^ setuidBits(a.Mode)})
 		fs.kernel.drop(h.ino, -1, 0) // only the attributes
 	}
 	if err == nil {

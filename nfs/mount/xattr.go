@@ -10,7 +10,7 @@ import (
 )
 
 // userPrefix begins the names of all extended attributes that NFS has, see xattr(7). The kernel checks who may use them.
-// Others, for which it asks before a write and ls(1) for each file, are refused without the server.
+// Others, for which it asks before a write, are refused without the server.
 const userPrefix = "user."
 
 // xattrIn begins the requests that set, get and list attributes. Size is that of the value, or of the room for the reply.
@@ -39,7 +39,7 @@ func (fs *fileSystem) GetXattr(cancel <-chan struct{}, h *fuse.InHeader, name st
 	if err == nil {
 		value, err = fs.c.GetXattr(wait(cancel, h), fh, name)
 	}
-	return value, fs.statusOfNode(h, err)
+	return value, fs.xattrStatus(h, err, fuse.ENODATA)
 }
 
 // ListXattr returns names that each end with a zero byte.
@@ -53,7 +53,16 @@ func (fs *fileSystem) ListXattr(cancel <-chan struct{}, h *fuse.InHeader) (strin
 	for _, name := range names {
 		list.WriteString(userPrefix + name + "\x00")
 	}
-	return list.String(), fs.statusOfNode(h, err)
+	return list.String(), fs.xattrStatus(h, err, fuse.OK)
+}
+
+// xattrStatus is statusOfNode, but none for what is open and removed, see removedAttr: that has no attributes.
+func (fs *fileSystem) xattrStatus(h *fuse.InHeader, err error, none fuse.Status) fuse.Status {
+	st := fs.statusOfNode(h, err)
+	if st == fuse.Status(syscall.ESTALE) && fs.removedAttr(h.NodeId, new(fuse.Attr)) == fuse.OK {
+		return none
+	}
+	return st
 }
 
 // SetXattr relies on XATTR_CREATE and XATTR_REPLACE having the same values in NFS.
