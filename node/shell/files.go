@@ -47,7 +47,15 @@ func Pack(w io.Writer, root, name string) error {
 	default:
 		err = fmt.Errorf("%s is neither a file nor a directory", name)
 	}
-	return errors.Join(err, archive.Close())
+	return finish(archive, err)
+}
+
+// finish ends an archive, unless an error has: whoever reads it must not take it for complete, see unending.
+func finish(archive *tar.Writer, err error) error {
+	if err != nil {
+		return err
+	}
+	return archive.Close()
 }
 
 // Top returns the first part of all paths in the archive of a directory: its name, or a dot for the root and for
@@ -217,7 +225,7 @@ func PackTree(w io.Writer, tree Tree, name, top string) error {
 	default:
 		err = model.Errorf(model.CodeInvalid, "%s is neither a file nor a directory", name).Try("if it is a link, name what it leads to")
 	}
-	return errors.Join(err, archive.Close())
+	return finish(archive, err)
 }
 
 // File is a line of the output of ActionList.

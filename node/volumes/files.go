@@ -93,22 +93,45 @@ func (v *Service) act(ctx context.Context, vol *model.Volume, do shell.Action, a
 	if path.Base(at) == ".." {
 		at += "/." // it has no name for a copy
 	}
+	out := whileListed{e.Stdout, v.Store, vol.Identity()}
 	name, err := resolve(tree, at)
 	switch {
 	case err != nil:
 	case do == shell.ActionList:
-		err = shell.ListTree(e.Stdout, tree, name)
+		err = shell.ListTree(out, tree, name)
 	case do == shell.ActionPack:
-		err = shell.PackTree(e.Stdout, tree, name, shell.Top(at))
+		err = shell.PackTree(out, tree, name, shell.Top(at))
 	case do == shell.ActionUnpack:
 		err = shell.UnpackTree(e.Stdin, tree, destination(tree, name, at), shell.Kept)
 	default:
 		err = model.Errorf(model.CodeInvalid, "this node cannot %s", do)
 	}
-	if err == nil {
+	if err = cmp.Or(err, out.check()); err == nil {
 		return nil
 	}
 	return cmp.Or(v.departed(ctx, vol), fileError(err, vol.Name))
+}
+
+// whileListed writes only as long as the state has a volume. The files of a local one are deleted one by one afterwards, which
+// looks like the work of an app.
+type whileListed struct {
+	to       io.Writer
+	store    *state.Store
+	identity string
+}
+
+func (w whileListed) check() error {
+	if identified(w.store.Snapshot(), w.identity) == nil {
+		return errors.New("the volume was deleted")
+	}
+	return nil
+}
+
+func (w whileListed) Write(p []byte) (int, error) {
+	if err := w.check(); err != nil {
+		return 0, err
+	}
+	return w.to.Write(p)
 }
 
 // maxSymlinks limits the symbolic links in a path, as Linux does.

@@ -354,6 +354,42 @@ func TestCopyWhileTheVolumeMoves(t *testing.T) {
 	}
 }
 
+// In a pipe, only the receiver's exit code counts: it must not get what looks like a whole archive.
+func TestInterruptedCopyIsNoArchive(t *testing.T) {
+	var files []*tar.Header
+	for i := range 5 {
+		files = append(files, &tar.Header{Name: fmt.Sprint(i), Mode: 0o600})
+	}
+	for name, interrupt := range map[string]func(*Service) error{
+		"shared": func(v *Service) error { return v.server.Yield("shared", true) },
+		"local": func(v *Service) error {
+			vol := state.Volumes.Get(v.Store.Snapshot(), "local")
+			v.Proposer.(*commandtest.Cluster).Must(&command.DeleteVolume{Name: "local"})
+			_, err := v.removeLocal(vol.Identity())
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			v := volumesForFiles(t)
+			if _, err := filesOf(t, v, name)(shell.ActionUnpack, "/", archiveOf(t, files...)); err != nil {
+				t.Fatal(err)
+			}
+			var got bytes.Buffer
+			once := then(sync.OnceFunc(func() {
+				if err := interrupt(v); err != nil {
+					t.Error(err)
+				}
+			}))
+			if v.act(t.Context(), state.Volumes.Get(v.Store.Snapshot(), name), shell.ActionPack, "/", runtime.ExecSpec{Stdout: io.MultiWriter(&got, once)}) == nil {
+				t.Error("the sender has no error")
+			}
+			if err := shell.Unpack(&got, t.TempDir(), "/", shell.Kept); !strings.Contains(fmt.Sprint(err), "truncated") {
+				t.Error("the receiver has:", err)
+			}
+		})
+	}
+}
+
 func (do then) Write(p []byte) (int, error) {
 	do()
 	return len(p), nil
