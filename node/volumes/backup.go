@@ -3,6 +3,7 @@ package volumes
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"appliance/nfs/server"
@@ -27,19 +29,54 @@ import (
 const PathBackup = "/rpc/volume"
 
 // Backup writes a copy of a volume as a tar archive, from the master that serves it. The copy has the
-// state of one moment; see store.Volume.Backup.
+// state of one moment; see store.Volume.Backup. It fails when ctx ends or the volume leaves that master, even if its disk hangs.
 func (v *Service) Backup(ctx context.Context, name string, w io.Writer) error {
-	snap := v.Store.Snapshot()
-	vol := state.Volumes.Get(snap, name)
+	vol := state.Volumes.Get(v.Store.Snapshot(), name)
 	if vol == nil {
 		return fmt.Errorf("volume %s does not exist any more", name)
 	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	var watching sync.WaitGroup
+	watching.Go(func() { cancel(v.awaitDeparture(ctx, vol)) })
+	defer watching.Wait()
+	defer cancel(nil)
 	if vol.Primary == v.Node.ID {
-		return v.pack(ctx, vol.Identity(), w)
+		return v.backupHere(ctx, vol, w)
 	}
-	n := state.Nodes.Get(snap, vol.Primary)
+	return v.backupThere(ctx, vol, w)
+}
+
+// awaitDeparture returns why a volume is not with its primary any more, or that ctx has ended.
+func (v *Service) awaitDeparture(ctx context.Context, vol *model.Volume) error {
+	for {
+		snap := v.Store.Snapshot()
+		switch now := state.Volumes.Get(snap, vol.Name); {
+		case now == nil || now.Identity() != vol.Identity():
+			return fmt.Errorf("volume %s was deleted or restored", vol.Name)
+		case now.Primary != vol.Primary:
+			return fmt.Errorf("volume %s has moved to another master", vol.Name)
+		}
+		if err := snap.Wait(ctx, state.Volumes.Name); err != nil {
+			return err
+		}
+	}
+}
+
+// backupHere is pack, but does not wait for the disk after ctx has ended.
+func (v *Service) backupHere(ctx context.Context, vol *model.Volume, w io.Writer) error {
+	in, out := io.Pipe()
+	defer in.Close()
+	defer context.AfterFunc(ctx, func() { out.CloseWithError(context.Cause(ctx)) })()
+	go func() { out.CloseWithError(v.pack(ctx, vol.Identity(), out)) }() // ends with its next write
+	_, err := io.CopyBuffer(w, in, make([]byte, copySize))
+	return err
+}
+
+// backupThere gets a volume from another master.
+func (v *Service) backupThere(ctx context.Context, vol *model.Volume, w io.Writer) error {
+	n := state.Nodes.Get(v.Store.Snapshot(), vol.Primary)
 	if n == nil {
-		return fmt.Errorf("the master that serves volume %s was removed", name)
+		return fmt.Errorf("the master that serves volume %s was removed", vol.Name)
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+wire.WithPort(n.Addr)+PathBackup+"?"+url.Values{"id": {vol.Identity()}}.Encode(), nil)
 	if err != nil {
@@ -47,7 +84,7 @@ func (v *Service) Backup(ctx context.Context, name string, w io.Writer) error {
 	}
 	resp, err := v.Dialer.BulkClient().Do(req)
 	if err != nil {
-		return fmt.Errorf("%s, which serves the volume, does not answer: %w", n.Name, err)
+		return fmt.Errorf("%s, which serves the volume, does not answer: %w", n.Name, cmp.Or(context.Cause(ctx), err))
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
@@ -55,7 +92,7 @@ func (v *Service) Backup(ctx context.Context, name string, w io.Writer) error {
 		return fmt.Errorf("%s, which serves the volume, answers %s: %s", n.Name, resp.Status, bytes.TrimSpace(why))
 	}
 	if _, err = io.CopyBuffer(w, resp.Body, make([]byte, copySize)); err != nil {
-		return fmt.Errorf("the copy from %s, whose log may say more, has ended early: %w", n.Name, err)
+		return fmt.Errorf("the copy from %s, whose log may say more, has ended early: %w", n.Name, cmp.Or(context.Cause(ctx), err))
 	}
 	return nil
 }

@@ -57,6 +57,7 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		rpc.HandleFunc("POST "+PathPosition, v.ServePosition)
 		rpc.HandleFunc("GET "+PathStatus, v.ServeStatus)
 		rpc.HandleFunc("GET "+PathBlock, v.ServeBlock)
+		rpc.HandleFunc("GET "+PathBackup, v.ServeBackup)
 		server := wire.NewServer(keys, wiretest.Quiet())
 		server.Handle(wire.Copies, v.ServeCopy)
 		server.Handle(wire.NFS, v.Serve)

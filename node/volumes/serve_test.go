@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -124,6 +126,47 @@ func TestVolumesLeaveAHungDiskWithoutAWriteToTheLog(t *testing.T) {
 		eventually(t, "it moves", func() bool { vol := volume(); return vol.Primary == "id-mm2" && len(vol.InSync) == 2 })
 		if err := all["mm2"].replace(t.Context(), volume(), "test"); err != nil || volume().Primary != "id-mm2" {
 			t.Error("it returns to the disk that hangs", err)
+		}
+	}
+}
+
+// An app that is frozen for a backup waits until the copy ends.
+func TestBackupDoesNotWaitForAHungDisk(t *testing.T) {
+	for _, by := range []string{"mm1", "mm2"} {
+		for _, end := range []string{"has moved", "was deleted", "canceled"} {
+			t.Run(by+" "+end, func(t *testing.T) {
+				t.Parallel()
+				c := commandtest.New()
+				all := masters(t, c, "mm1", "mm2")
+				m, volume := all["mm1"], replicated(t, c, "data")
+				waits, release := hangAt(t, filepath.Join(m.dir, "data@1", "store", "data", "02", "2"))
+				defer release()
+				lost := make(chan error, 1)
+				go func() { lost <- m.write(t, volume(), "f", []byte("x")) }()
+				t.Cleanup(func() { <-lost })
+				eventually(t, "a file hangs", waits)
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				result := make(chan error, 1)
+				go func() { result <- all[by].Backup(ctx, "data", io.Discard) }()
+				select {
+				case err := <-result:
+					t.Fatal("the copy does not wait for that file:", err)
+				case <-time.After(300 * time.Millisecond):
+				}
+				switch end {
+				case "has moved":
+					eventually(t, "it moves", func() bool { return all["mm2"].replace(ctx, volume(), "test") == nil && volume().Primary == "id-mm2" })
+				case "was deleted":
+					c.Must(&command.DeleteVolume{Name: "data"})
+				default:
+					cancel()
+				}
+				eventually(t, "the copy ends", func() bool { return len(result) == 1 })
+				if err := <-result; err == nil || !strings.Contains(err.Error(), end) {
+					t.Error(err)
+				}
+			})
 		}
 	}
 }
