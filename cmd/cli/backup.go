@@ -20,7 +20,8 @@ func (a *app) backupCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "backup", Short: "Copy the whole cluster to an encrypted repository, and restore it",
 		Long: `Copy the whole cluster to an encrypted repository: the state with all settings and
 secrets, images and volumes. Each volume is copied as it is at one moment, while apps
-use it; local ones are left out. After the first backup only what has changed is stored.
+use it. Local volumes, directories of nodes and other NFS servers are left out. After the
+first backup only what has changed is stored.
 
 The REPOSITORY is a directory on the master on which you run the command, such as a
 mounted disk of another machine, or one of these:

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,7 +22,8 @@ type hooked struct {
 	once    bool // it need not run
 	hooks   *model.BackupHooks
 	in      *model.Task // where they run; nil if no instance does
-	volumes []string
+	volumes []string    // that its instances have had during the backup
+	done    bool        // they were copied
 }
 
 // specOf returns that of an app's present release, an empty one if a is nil.
@@ -36,25 +38,31 @@ func specOf(snap *state.Snapshot, a *model.App) *model.AppSpec {
 
 // volumes copies all volumes: first those of apps with hooks, each time between their commands, then the others.
 func (w *writer) volumes(ctx context.Context, snap *state.Snapshot) error {
-	var left []hooked
+	var apps []hooked // those that are done come last
 	for a := range state.Apps.All(snap) {
-		if spec := specOf(snap, a); spec.Backup != nil && a.Instances > 0 {
-			left = append(left, hooked{app: a.ID, once: spec.Once, hooks: spec.Backup})
+		spec := specOf(snap, a)
+		if spec.Backup != nil && a.Instances > 0 {
+			apps = append(apps, hooked{app: a.ID, once: spec.Once, hooks: spec.Backup})
 		}
+		w.reportOutside(a.ID, spec)
 	}
 	var copied []string
-	for len(left) > 0 {
+	for len(apps) > 0 && !apps[0].done {
 		now := w.Store.Snapshot() // images and other volumes may have taken hours, and instances have moved
-		for i := range left {
-			left[i].locate(now)
+		for i := range apps {
+			apps[i].locate(now)
 		}
 		var group []hooked
 		var names []string
-		group, names, left = together(left)
+		group, names, apps = together(apps) // with those that are done, if an app that has started since shares a volume
 		if err := w.around(ctx, now, group, names); err != nil {
 			return err
 		}
 		copied = append(copied, names...)
+		for _, h := range group {
+			h.done = true
+			apps = append(apps, h)
+		}
 	}
 	for v := range state.Volumes.All(snap) {
 		if slices.Contains(copied, v.Name) {
@@ -67,9 +75,18 @@ func (w *writer) volumes(ctx context.Context, snap *state.Snapshot) error {
 	return nil
 }
 
-// locate sets the instance and the volumes.
+// reportOutside names the places outside of volumes where an app may have data.
+func (w *writer) reportOutside(app string, spec *model.AppSpec) {
+	for _, m := range spec.Volumes {
+		if place := cmp.Or(m.HostPath, m.NFS); place != "" && !m.ReadOnly {
+			w.report(fmt.Sprintf("leaving out %s of %s, which is not a volume of the cluster: back it up with another program", place, app))
+		}
+	}
+}
+
+// locate sets the instance, and adds volumes.
 func (h *hooked) locate(snap *state.Snapshot) {
-	h.in, h.volumes = nil, nil
+	h.in = nil
 	for t := range state.Tasks.By(snap, "app", h.app) {
 		if t.Status.State != model.TaskRunning || t.Unreachable() {
 			continue
@@ -78,7 +95,9 @@ func (h *hooked) locate(snap *state.Snapshot) {
 			h.in = t
 		}
 		for _, claim := range command.Claims(snap, t) {
-			h.volumes = append(h.volumes, claim.Volume)
+			if !slices.Contains(h.volumes, claim.Volume) {
+				h.volumes = append(h.volumes, claim.Volume)
+			}
 		}
 	}
 }

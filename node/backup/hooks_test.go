@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -109,6 +110,53 @@ func TestAppsThatShareAVolumeAreAllPrepared(t *testing.T) {
 	m.create(t, Place{Repository: t.TempDir(), Password: "correct horse"}, 0)
 	if want := []string{"+a", "+d", "+b", "copy one", "copy two", "-a", "+c", "copy own", "-c"}; !slices.Equal(did, want) {
 		t.Errorf("%q, want %q", did, want)
+	}
+}
+
+// The second copy of a volume replaces the first one, so it must have what the first app prepares, too.
+func TestAppThatStartsDuringABackup(t *testing.T) {
+	for _, firstStops := range []bool{false, true} {
+		m := newMaster(t, "m")
+		m.volume(t, "both", "text")
+		m.Must(&command.RegisterNode{Node: model.Node{ID: "id-agent", Name: "agent", Role: model.RoleAgent, Addr: "10.0.0.9", Status: model.NodeReady, Level: command.Speaks}})
+		for _, app := range []string{"a", "b"} {
+			m.Deploy(model.AppSpec{ID: "/test/" + app, Instances: 1, Explicit: true, Volumes: []model.VolumeMount{{Name: "both", Path: "/data", Shared: true}},
+				Backup: &model.BackupHooks{Before: []string{"+" + app}}})
+		}
+		m.Run("a.1", "/test/a", "agent")
+		var did []string
+		m.Volumes = copier{m.Volumes, &did}
+		m.Exec = func(_ context.Context, _ *model.Task, args []string, _ io.Writer) (int, error) {
+			if did = append(did, args[0]); len(did) == 1 {
+				if m.Run("b.1", "/test/b", "agent"); firstStops {
+					m.Observe("a.1", model.TaskFinished, nil)
+				}
+			}
+			return 0, nil
+		}
+		want, missing := []string{"+a", "copy both", "+b", "+a", "copy both"}, []string(nil)
+		if firstStops {
+			want, missing = slices.Delete(want, 3, 4), []string{"before:/test/a"}
+		}
+		b, err := m.Create(t.Context(), Place{Repository: t.TempDir(), Password: "correct horse"}, 0, quiet)
+		if err != nil || !slices.Equal(did, want) || !slices.Equal(b.Missing, missing) {
+			t.Errorf("%q without %q, want %q without %q; %v", did, b.Missing, want, missing, err)
+		}
+	}
+}
+
+func TestBackupNamesDataOutsideOfVolumes(t *testing.T) {
+	m := newMaster(t, "m")
+	m.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{
+		{HostPath: "/srv/data", Path: "/a"}, {NFS: "files.example.org:/photos", Path: "/b"}, {HostPath: "/etc/ssl", Path: "/c", ReadOnly: true}}})
+	var left []string
+	_, err := m.Create(t.Context(), Place{Repository: t.TempDir(), Password: "correct horse"}, 0, func(line string) {
+		if rest, ok := strings.CutPrefix(line, "leaving out "); ok {
+			left = append(left, strings.Split(rest, ",")[0])
+		}
+	})
+	if want := []string{"/srv/data of /test/db", "files.example.org:/photos of /test/db"}; err != nil || !slices.Equal(left, want) {
+		t.Errorf("%q, %v", left, err)
 	}
 }
 
