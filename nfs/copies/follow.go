@@ -36,13 +36,9 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
-	have, err := readHaving(c)
+	have, hold, err := p.greet(node, c)
 	if err != nil {
 		return err
-	}
-	var hold *store.Hold
-	if have.volume == sha256.Sum256(file) && v.Precedes(have.at) {
-		hold = v.Hold(have.at.LSN)
 	}
 	at, l := have.at.LSN, newLink(node, c, have.at.LSN)
 	if hold == nil {
@@ -95,6 +91,24 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 	hold.Release()
 	counting.Go(func() { p.keepCounted(ctx, l) })
 	return p.sendNew(l)
+}
+
+// greet returns what a copy has, and the hold of the log with which it can continue, or nil. The copy may have to replay its
+// own log first, as a previous primary does; meanwhile what it is likely to need is held.
+func (p *Primary) greet(node string, c io.Reader) (having, *store.Hold, error) {
+	v := p.volume
+	p.mu.Lock()
+	likely := p.likely(node)
+	p.mu.Unlock()
+	if early := v.Hold(likely); early != nil {
+		defer early.Release()
+		defer time.AfterFunc(replayTime, early.Release).Stop()
+	}
+	have, err := readHaving(c)
+	if err != nil || have.volume != sha256.Sum256(p.file) || !v.Precedes(have.at) {
+		return have, nil, err
+	}
+	return have, v.Hold(have.at.LSN), nil
 }
 
 // complete returns the LSN up to which all records are in the log's files.

@@ -33,6 +33,8 @@ const (
 	nearly      = 1000
 	nearlyBytes = maxQueued / 2
 	retryAfter  = 500 * time.Millisecond
+	// replayTime is more than a copy needs to replay a full log. After that its disk may hang.
+	replayTime = time.Minute
 )
 
 // Config of a Primary.
@@ -246,8 +248,7 @@ func (p *Primary) Copied() bool {
 	return len(p.recorded) > 0
 }
 
-// Acked implements store.Shipper. A copy that has not answered yet may be the previous primary, which has handed the volume
-// over before its restart.
+// Acked implements store.Shipper.
 func (p *Primary) Acked() (lsns []uint64) {
 	if p.ctx.Err() != nil {
 		return nil
@@ -255,10 +256,14 @@ func (p *Primary) Acked() (lsns []uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for node := range p.follows {
-		lsns = append(lsns, cmp.Or(p.acked[node], p.began))
+		lsns = append(lsns, p.likely(node))
 	}
 	return lsns
 }
+
+// likely returns the LSN that a copy probably has. One that has not answered yet may be the previous primary, which has handed
+// the volume over before its restart. Called with mu held.
+func (p *Primary) likely(node string) uint64 { return cmp.Or(p.acked[node], p.began) }
 
 // Confirm returns when it is certain that no other node has served the volume before the call, or with an error, as
 // when ctx ends.

@@ -6,6 +6,8 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"appliance/nfs/proto"
@@ -54,6 +56,54 @@ func TestRestartedMasterContinuesWithTheLog(t *testing.T) {
 		if inos := []store.Ino{ino}; !bytes.Equal(contents(t, v, inos)[0], contents(t, c.copies[away].Open(), inos)[0]) {
 			t.Errorf("%s has other data", away)
 		}
+	}
+}
+
+// replaying is the connection to a copy that tells its position only after a while.
+type replaying struct {
+	net.Conn
+	wait func()
+}
+
+func (c replaying) Read(p []byte) (int, error) {
+	c.wait()
+	return c.Conn.Read(p)
+}
+
+// The log of a master that has returned is kept while it replays its own, also if that would not be done for one that is away.
+func TestLogIsKeptDuringAReplay(t *testing.T) {
+	var returned atomic.Bool
+	asked, replayed := make(chan struct{}), make(chan struct{})
+	replay := sync.OnceFunc(func() { close(asked); <-replayed })
+	c, v, p, ino := leadWith(t, func(c net.Conn) net.Conn {
+		if returned.Load() {
+			return replaying{c, replay}
+		}
+		return c
+	})
+	p.recording.Lock()
+	p.Record = c.record("a")
+	p.recording.Unlock()
+	c.lose("b")
+	before, _ := os.Stat(c.path("b"))
+	returned.Store(true)
+	c.heal("b")
+	<-asked
+	for n := range byte(4) { // more log than data
+		_, err := v.Write(ino, 0, bytes.Repeat([]byte{n}, 100_000), false, store.Origin{})
+		if err = errors.Join(err, v.Checkpoint()); err != nil {
+			t.Error(err)
+		}
+	}
+	close(replayed)
+	c.complete(1)
+	p.Close()
+	c.running.Wait()
+	if now, _ := os.Stat(c.path("b")); !os.SameFile(before, now) {
+		t.Error("it has got a new copy")
+	}
+	if inos := []store.Ino{ino}; !bytes.Equal(contents(t, v, inos)[0], contents(t, c.copies["b"].Open(), inos)[0]) {
+		t.Error("the data differs")
 	}
 }
 
