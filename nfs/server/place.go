@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,12 +23,13 @@ type place struct {
 	copy *copies.Copy // guarded by use
 
 	// Guarded by Server.mu.
-	conn    net.Conn  // of the primary whose records come, or wait for use
-	peer    string    // that primary, or the last one
-	serving bool      // from the beginning of Lead to the end of Yield
-	closed  bool      // by Server.Close
-	frozen  time.Time // until then that primary is not heard
-	failed  time.Time // when the directory could not be opened last; Server.bad says why
+	conn     net.Conn  // of the primary whose records come, or wait for use
+	peer     string    // that primary, or the last one
+	serving  bool      // from the beginning of Lead to the end of Yield
+	closed   bool      // by Server.Close
+	frozen   time.Time // until then silenced is not heard
+	silenced string    // a primary; empty: any
+	failed   time.Time // when the directory could not be opened last; Server.bad says why
 }
 
 // freezeTime is how long a copy gets nothing from its primary after Position, so that the node with the
@@ -189,7 +191,7 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 	defer c.Close()
 	s.mu.Lock()
 	p := s.place(name)
-	if p.serving || p.closed || time.Now().Before(p.frozen) && (p.peer == peer || p.peer == "") {
+	if p.serving || p.closed || time.Now().Before(p.frozen) && (p.silenced == peer || p.silenced == "") {
 		s.mu.Unlock()
 		return errBusy
 	}
@@ -217,17 +219,18 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 	return p.copy.Receive(c)
 }
 
-// Position returns the end of the log of this node's copy. For a short time after that the copy does not change. It fails
-// if the disk could not serve the volume, or has not answered when ctx ends; one goroutine for each volume goes on waiting then.
+// Position returns the end of the log of this node's copy. For a short time after that, primary cannot change the copy; if
+// that is empty, the last one that it has heard, or anybody. It fails if the disk could not serve the volume, or has not
+// answered when ctx ends; one goroutine for each volume goes on waiting then.
 // A copy that cannot be opened is listed by Damaged, and tried again after some seconds.
-func (s *Server) Position(ctx context.Context, name string) (store.Position, error) {
+func (s *Server) Position(ctx context.Context, name, primary string) (store.Position, error) {
 	if !volumeName.MatchString(name) {
 		return store.Position{}, badName(name)
 	}
 	if err := s.unfit(); err != nil {
 		return store.Position{}, err
 	}
-	p := s.silence(name, func(p *place) { p.frozen = time.Now().Add(freezeTime) })
+	p := s.silence(name, func(p *place) { p.frozen, p.silenced = time.Now().Add(freezeTime), cmp.Or(primary, p.peer) })
 	select {
 	case r := <-s.positions.DoChan(name, func() (any, error) { return s.position(name, p) }):
 		return r.Val.(store.Position), r.Err

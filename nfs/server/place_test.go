@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -32,7 +33,7 @@ func TestOneUserOfADirectory(t *testing.T) {
 	for range 2 {
 		others.Go(func() {
 			for time.Now().Before(end) {
-				if _, err := s.Position(t.Context(), "v"); err != nil && !errors.Is(err, errBusy) {
+				if _, err := s.Position(t.Context(), "v", ""); err != nil && !errors.Is(err, errBusy) {
 					t.Error(err)
 				}
 			}
@@ -49,7 +50,7 @@ func TestOneUserOfADirectory(t *testing.T) {
 		if err := s.Lead("v", Term{Epoch: term, Handed: true}); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.Position(t.Context(), "v"); !errors.Is(err, errBusy) {
+		if _, err := s.Position(t.Context(), "v", ""); !errors.Is(err, errBusy) {
 			t.Errorf("the position of a volume that is served: %v", err)
 		}
 		if err := s.Yield("v", term%2 == 0); err != nil {
@@ -57,6 +58,36 @@ func TestOneUserOfADirectory(t *testing.T) {
 		}
 	}
 	others.Wait()
+}
+
+// The next primary must reach its copies at once, also if they have not heard the previous one since their start.
+func TestPositionStopsOnlyThePrimary(t *testing.T) {
+	for _, tt := range []struct {
+		heard, primary string
+		refused        []string
+	}{
+		{"", "old", []string{"old"}},
+		{"next", "old", []string{"old"}},
+		{"old", "", []string{"old"}}, // older releases do not name it
+		{"", "", []string{"next", "old"}},
+	} {
+		s, err := Open(t.TempDir(), Options{})
+		must(t, err)
+		must(t, errors.Join(s.CreateVolume("v", VolumeOptions{}), s.Yield("v", true)))
+		admitted := func(peer string) bool {
+			a, b := net.Pipe()
+			a.Close()
+			return !errors.Is(s.Receive(b, peer, "v"), errBusy)
+		}
+		if tt.heard != "" {
+			admitted(tt.heard)
+		}
+		_, err = s.Position(t.Context(), "v", tt.primary)
+		if refused := slices.DeleteFunc([]string{"next", "old"}, admitted); err != nil || !slices.Equal(refused, tt.refused) {
+			t.Errorf("%+v: %q are refused, %v", tt, refused, err)
+		}
+		s.Close()
+	}
 }
 
 // The doctor learns why a copy cannot take over. That is tried again, but not for each question.
@@ -68,7 +99,7 @@ func TestPositionOfADamagedCopy(t *testing.T) {
 		epoch := filepath.Join(s.dir, "v", "store", "epoch")
 		must(t, errors.Join(s.CreateVolume("v", VolumeOptions{}), s.Yield("v", true), os.WriteFile(epoch, []byte("x"), 0o600)))
 		for i, works := range []bool{false, false, true} {
-			if _, err := s.Position(t.Context(), "v"); (err == nil) != works || (len(s.Damaged()) == 0) != works {
+			if _, err := s.Position(t.Context(), "v", ""); (err == nil) != works || (len(s.Damaged()) == 0) != works {
 				t.Errorf("question %d: %v, %v", i, err, s.Damaged())
 			}
 			must(t, os.RemoveAll(epoch))

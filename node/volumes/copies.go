@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -194,13 +195,13 @@ func (v *Service) position(ctx context.Context, snap *state.Snapshot, node strin
 	ctx, cancel := context.WithTimeout(ctx, positionTime)
 	defer cancel()
 	if node == v.Node.ID {
-		return v.server.Position(ctx, vol.Identity())
+		return v.server.Position(ctx, vol.Identity(), vol.Primary)
 	}
 	n := state.Nodes.Get(snap, node)
 	if n == nil {
 		return at, errors.New("it was removed")
 	}
-	query := url.Values{"id": {vol.Identity()}, "term": {strconv.FormatUint(vol.Term, 10)}}
+	query := url.Values{"id": {vol.Identity()}, "term": {strconv.FormatUint(vol.Term, 10)}, "primary": {vol.Primary}}
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+wire.WithPort(n.Addr)+PathPosition+"?"+query.Encode(), nil)
 	if err != nil {
 		return at, err
@@ -235,7 +236,7 @@ func (v *Service) ServePosition(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, errReplaced.Error(), http.StatusConflict)
 		return
 	}
-	at, err := v.server.Position(r.Context(), id)
+	at, err := v.server.Position(r.Context(), id, r.URL.Query().Get("primary"))
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusNotFound)
 		return
@@ -288,15 +289,15 @@ func (v *Service) dialCopy(ctx context.Context, identity, node string) (net.Conn
 	if err != nil {
 		return nil, err
 	}
-	_ = c.SetDeadline(time.Now().Add(helloTime))
+	keep := context.AfterFunc(ctx, func() { c.Close() }) // a volume that moves waits for this call
 	if err = rpc.WriteHello(c, identity); err == nil {
 		err = rpc.ReadHelloReply(c)
 	}
-	if err != nil {
+	if !keep() || err != nil {
 		c.Close()
-		return nil, err
+		return nil, cmp.Or(ctx.Err(), err)
 	}
-	return c, c.SetDeadline(time.Time{})
+	return c, nil
 }
 
 // record implements copies.Config.Record.

@@ -5,6 +5,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -33,6 +34,7 @@ type master struct {
 	*Service
 	dir  string      // of its volumes
 	busy *sync.Mutex // while it is held, the master gives up no volume
+	deaf *sync.Mutex // while it is held, it accepts connections of primaries, and says nothing
 }
 
 // masters returns connected masters that serve volumes.
@@ -45,7 +47,7 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		v := storage(t, c, "id-"+name, dir)
 		v.Node = config.Config{ID: "id-" + name, Name: name, Role: model.RoleMaster, Data: t.TempDir(), Run: t.TempDir()}
 		v.Dialer, v.Alive = wire.NewDialer(keys), func(string) bool { return true }
-		busy := new(sync.Mutex)
+		busy, deaf := new(sync.Mutex), new(sync.Mutex)
 		v.Log = slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 			if a.Key == slog.MessageKey && a.Value.String() == "another master serves a volume now" {
 				busy.Lock()
@@ -59,11 +61,16 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		rpc.HandleFunc("GET "+PathBlock, v.ServeBlock)
 		rpc.HandleFunc("GET "+PathBackup, v.ServeBackup)
 		server := wire.NewServer(keys, wiretest.Quiet())
-		server.Handle(wire.Copies, v.ServeCopy)
+		server.Handle(wire.Copies, func(c net.Conn, p wire.Peer) {
+			deaf.Lock()
+			serve := v.ServeCopy
+			deaf.Unlock()
+			serve(c, p)
+		})
 		server.Handle(wire.NFS, v.Serve)
 		server.HandleHTTP(rpc)
 		c.Must(&command.RegisterNode{Node: model.Node{ID: v.Node.ID, Name: name, Role: model.RoleMaster, Apps: true, Status: model.NodeReady, Level: command.Speaks, Addr: wiretest.Serve(t, server)}})
-		out[name] = master{v, dir, busy}
+		out[name] = master{v, dir, busy, deaf}
 	}
 	for _, v := range out {
 		var all errgroup.Group

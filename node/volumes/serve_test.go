@@ -147,8 +147,9 @@ func TestBackupDoesNotWaitForAHungDisk(t *testing.T) {
 				eventually(t, "a file hangs", waits)
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
-				result := make(chan error, 1)
-				go func() { result <- all[by].Backup(ctx, "data", io.Discard) }()
+				result, began := make(chan error, 1), make(chan struct{})
+				go func() { close(began); result <- all[by].Backup(ctx, "data", io.Discard) }()
+				<-began
 				select {
 				case err := <-result:
 					t.Fatal("the copy does not wait for that file:", err)
@@ -185,6 +186,18 @@ func TestMoveWaitsForNoCheckpoint(t *testing.T) {
 	}
 	if s, err := m.server.Stats("data@1"); err != nil || s.Bytes != 2 {
 		t.Errorf("%+v, %v", s, err)
+	}
+}
+
+// A master that has just returned answers only when it has the newest state. A volume that moves must not wait for that.
+func TestConnectingToACopyEndsWithItsContext(t *testing.T) {
+	all := masters(t, commandtest.New(), "mm1", "mm2")
+	all["mm2"].deaf.Lock()
+	defer all["mm2"].deaf.Unlock()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer time.AfterFunc(300*time.Millisecond, cancel).Stop()
+	if _, err := all["mm1"].dialCopy(ctx, "data@1", "id-mm2"); !errors.Is(err, context.Canceled) {
+		t.Error(err)
 	}
 }
 
