@@ -339,16 +339,29 @@ func (a *Agent) pruneDirs(snap *state.Snapshot) {
 	if err != nil {
 		return
 	}
-	var ended []string
+	live := a.workerDirs()
+	for t := range state.Tasks.By(snap, "node", a.cfg.Node) {
+		live[containerID(t.ID)] = true
+	}
+	var ended []os.FileInfo
 	for _, e := range entries {
-		if a.workers[e.Name()] == nil && state.Tasks.Get(snap, e.Name()) == nil {
-			ended = append(ended, e.Name())
+		if info, err := e.Info(); err == nil && !live[e.Name()] {
+			ended = append(ended, info)
 		}
 	}
-	for len(ended) > keepDirs {
-		os.RemoveAll(filepath.Join(a.tasksDir(), ended[0]))
-		ended = ended[1:]
+	slices.SortFunc(ended, func(a, b os.FileInfo) int { return a.ModTime().Compare(b.ModTime()) })
+	for _, old := range ended[:max(0, len(ended)-keepDirs)] {
+		os.RemoveAll(filepath.Join(a.tasksDir(), old.Name()))
 	}
+}
+
+// workerDirs returns the directory names of the tasks that have a worker.
+func (a *Agent) workerDirs() map[string]bool {
+	names := map[string]bool{}
+	for id := range a.workers {
+		names[containerID(id)] = true
+	}
+	return names
 }
 
 func (a *Agent) tasksDir() string { return filepath.Join(a.cfg.Dir, "tasks") }

@@ -207,10 +207,7 @@ func (a *Agent) removeUnknownSecrets() {
 	if a.cfg.SecretDir == "" || err != nil {
 		return
 	}
-	live := map[string]bool{}
-	for id := range a.workers {
-		live[containerID(id)] = true
-	}
+	live := a.workerDirs()
 	for _, e := range entries {
 		if !live[e.Name()] {
 			os.RemoveAll(filepath.Join(a.cfg.SecretDir, e.Name()))
