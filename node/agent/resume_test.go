@@ -1,12 +1,19 @@
 package agent
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"appliance/raft/model"
+	"appliance/raft/needs"
+	"appliance/sched/runtime"
+	"appliance/sched/runtime/fake"
 )
 
 func TestOnlyTheOldestDirectoriesOfEndedTasksAreRemoved(t *testing.T) {
@@ -33,4 +40,46 @@ func TestOnlyTheOldestDirectoriesOfEndedTasksAreRemoved(t *testing.T) {
 			}
 		}
 	})
+}
+
+// An agent that stops between the start of a container and its checkpoint leaves the start to be repeated.
+func TestRepeatedStartLeavesTheFilesOfARunningContainer(t *testing.T) {
+	engine := fake.New()
+	defer engine.Close()
+	var noMaster error
+	c := &container{task: model.Task{ID: "web.1"},
+		cfg: Config{Dir: t.TempDir(), SecretDir: needs.Disk(t, "1m"), Runtime: engine.Open(), Registry: "127.0.0.1:5000",
+			Secrets: func(context.Context, string) (map[string][]byte, error) {
+				return map[string][]byte{"db": []byte("s3cret")}, noMaster
+			}},
+		spec: model.AppSpec{Image: "web:1", Secrets: map[string]string{"DB": "db"},
+			Container: &model.ContainerOptions{Files: []model.ContainerFile{{Path: "/etc/config", Content: "text"}}}}}
+	engine.Fail("Start", runtime.ErrUnavailable)
+	if c.start(t.Context()) == nil {
+		t.Fatal("started without an engine")
+	}
+	engine.Fail("Start", nil)
+	if err := c.start(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	mounted, err := os.OpenRoot(secretsDir(c.cfg, c.task.ID)) // holds the directory like a bind mount
+	config, written := filepath.Join(c.cfg.Dir, "tasks", c.id(), "files", "0"), time.Unix(1, 0)
+	if err := errors.Join(err, os.Chtimes(config, written, written)); err != nil {
+		t.Fatal(err)
+	}
+	defer mounted.Close()
+	for _, noMaster = range []error{nil, errors.New("no leader")} {
+		if err := c.start(t.Context()); err != nil {
+			t.Error(err)
+		}
+	}
+	if raw, err := mounted.ReadFile("db"); string(raw) != "s3cret" {
+		t.Errorf("the container's secret is %q: %v", raw, err)
+	}
+	if info, err := os.Stat(config); err != nil || !info.ModTime().Equal(written) {
+		t.Errorf("its file was written again: %v", err)
+	}
+	if st, err := c.cfg.Runtime.Inspect(t.Context(), c.id()); st.State != runtime.StateRunning {
+		t.Errorf("it is %s: %v", st.State, err)
+	}
 }

@@ -441,6 +441,16 @@ func (c *container) id() string { return containerID(c.task.ID) }
 const pullTimeout = 15 * time.Minute
 
 func (c *container) start(ctx context.Context) error {
+	// An earlier attempt may have left a container. The files that it has mounted must not be written again.
+	switch st, err := c.cfg.Runtime.Inspect(ctx, c.id()); {
+	case errors.Is(err, runtime.ErrNotFound):
+	case err != nil || st.State != runtime.StateCreated:
+		return err // it runs already, or has ended: wait reports that
+	default: // it may have other mounts or limits
+		if err := c.cfg.Runtime.Remove(ctx, c.id()); err != nil {
+			return err
+		}
+	}
 	if err := os.MkdirAll(LogDir(c.cfg.Dir, c.task.ID), 0o700); err != nil {
 		return err
 	}
@@ -472,21 +482,7 @@ func (c *container) start(ctx context.Context) error {
 		return err
 	}
 	if err := c.cfg.Runtime.Create(ctx, spec); err != nil {
-		if !errors.Is(err, runtime.ErrConflict) {
-			return err
-		}
-		// Left by an attempt before a crash, possibly with other mounts or
-		// limits.
-		if err := c.cfg.Runtime.Remove(ctx, spec.ID); err != nil {
-			return err
-		}
-		if err := c.cfg.Runtime.Create(ctx, spec); err != nil {
-			return err
-		}
-	}
-	st, err := c.cfg.Runtime.Inspect(ctx, spec.ID)
-	if err != nil || st.State != runtime.StateCreated {
-		return err // it runs already, or has ended: wait reports that
+		return err
 	}
 	if spec.Network == runtime.NetworkHost && c.cfg.Filtered != nil {
 		c.cfg.Filtered(ctx)
