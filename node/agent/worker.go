@@ -93,6 +93,9 @@ func (w *worker) fail(why string) {
 // run takes the task to its end. If ctx ends first, the task continues, and the
 // next agent's worker takes over.
 func (w *worker) run(ctx context.Context) {
+	if len(w.spec.Checks) == 0 && w.status.Healthy != nil { // by discard of the previous agent; no check would reset it
+		w.set(func(st *model.TaskStatus) { st.Healthy, st.Message = nil, "" })
+	}
 	if w.status.State.Rank() < model.TaskRunning.Rank() {
 		if !w.start(ctx) {
 			return
@@ -106,12 +109,7 @@ func (w *worker) run(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
 	}
-	clean, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-	if rmErr := w.eng.remove(clean); rmErr != nil {
-		w.log.Warn("cannot remove container; the next start of the agent will try again", "err", rmErr)
-	}
-	w.end(exit, err)
+	w.discard(ctx, func() { w.end(exit, err) })
 }
 
 // startTries is how often a start is tried if the cause may be temporary, such
@@ -154,12 +152,10 @@ func (w *worker) start(ctx context.Context) bool {
 	case ctx.Err() != nil:
 		return false
 	case starting.Err() != nil:
-		w.discard(ctx)
-		w.finish(model.TaskKilled, w.stopWhy, nil)
+		w.discard(ctx, func() { w.finish(model.TaskKilled, w.stopWhy, nil) })
 		return false
 	case err != nil:
-		w.discard(ctx)
-		w.finish(failureState(err), message(err), nil)
+		w.discard(ctx, func() { w.finish(failureState(err), message(err), nil) })
 		return false
 	}
 	w.set(func(st *model.TaskStatus) {
@@ -197,12 +193,41 @@ func failureState(err error) model.TaskState {
 	return model.TaskFailed
 }
 
-func (w *worker) discard(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
-	defer cancel()
-	if err := w.eng.remove(ctx); err != nil {
-		w.log.Warn("cannot remove container", "err", err)
+const (
+	// engineTimeout limits an attempt to remove a container, and how long a task
+	// counts as running while its engine does not answer.
+	engineTimeout = time.Minute
+	enginePause   = time.Second // between attempts
+)
+
+// discard removes the container and calls end, which reports the task's end. It
+// retries until ctx ends. Meanwhile the container may still run, so a task with
+// volumes does not end: its replacement would be a second writer.
+func (w *worker) discard(ctx context.Context, end func()) {
+	remove := func() error {
+		ctx, cancel := context.WithTimeout(ctx, engineTimeout)
+		defer cancel()
+		return w.eng.remove(ctx)
 	}
+	err := remove()
+	if err == nil || len(w.spec.Volumes) == 0 {
+		end()
+		end = func() {}
+	} else if ctx.Err() == nil {
+		w.set(func(st *model.TaskStatus) {
+			st.Healthy, st.Reason = new(false), ""
+			st.Message = "it is not replaced until its container is removed, which may still write to its volumes: " + message(err)
+		})
+	}
+	if err != nil {
+		w.log.Warn("cannot remove container; retrying", "err", err)
+	}
+	for ; err != nil; err = remove() {
+		if sleep.For(ctx, enginePause) != nil {
+			return // the next agent continues
+		}
+	}
+	end()
 }
 
 // supervise runs the health checks until the task has ended, by itself or
@@ -514,8 +539,17 @@ func (c *container) mounts(ctx context.Context) ([]mount, error) {
 	return out, nil
 }
 
+// wait tolerates a restart of the engine, which containers may survive.
 func (c *container) wait(ctx context.Context) (runtime.Exit, error) {
-	return c.cfg.Runtime.Wait(ctx, c.id())
+	for left := engineTimeout; ; left -= enginePause {
+		exit, err := c.cfg.Runtime.Wait(ctx, c.id())
+		if err == nil || errors.Is(err, runtime.ErrNotFound) || left <= 0 || sleep.For(ctx, enginePause) != nil {
+			return exit, err
+		}
+		if st, err := c.cfg.Runtime.Inspect(ctx, c.id()); err == nil && st.State == runtime.StateRunning {
+			left = engineTimeout
+		}
+	}
 }
 
 func (c *container) ip(ctx context.Context) string {

@@ -74,6 +74,9 @@ func (r *Runtime) Start(ctx context.Context, id string) error {
 
 // Wait blocks until the container has exited.
 func (r *Runtime) Wait(ctx context.Context, id string) (runtime.Exit, error) {
+	if err := r.failing("Wait"); err != nil {
+		return runtime.Exit{}, err
+	}
 	c, err := r.get(id)
 	if err != nil {
 		return runtime.Exit{}, err
@@ -153,6 +156,9 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 
 // Inspect returns the container's status.
 func (r *Runtime) Inspect(ctx context.Context, id string) (runtime.Status, error) {
+	if err := r.failing("Inspect"); err != nil {
+		return runtime.Status{}, err
+	}
 	r.e.mu.Lock()
 	defer r.e.mu.Unlock()
 	c, err := r.getLocked(id)

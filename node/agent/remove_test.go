@@ -1,0 +1,99 @@
+package agent
+
+import (
+	"io"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"appliance/raft/command"
+	"appliance/raft/model"
+	"appliance/sched/runtime"
+)
+
+// engineFails makes the engine's calls fail while its containers continue, or with nil work again.
+func (b *bench) engineFails(err error) {
+	for _, op := range []string{"Wait", "Inspect", "Stop", "Remove", "List"} {
+		b.engine.Fail(op, err)
+	}
+}
+
+// withoutEngine returns a bench on which web.1 runs, and whose engine does not answer.
+func withoutEngine(t *testing.T, volumes ...model.VolumeMount) *bench {
+	b := newBench(t)
+	b.start()
+	b.app(model.AppSpec{Image: "web:1", Volumes: volumes})
+	b.place("web.1")
+	b.state("web.1", model.TaskRunning)
+	b.stop()
+	b.engineFails(io.ErrUnexpectedEOF)
+	b.start()
+	return b
+}
+
+var notes = model.VolumeMount{Name: "notes", Path: "/data"}
+
+func TestTaskSurvivesARestartOfTheEngine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := withoutEngine(t)
+		time.Sleep(20 * time.Second)
+		b.engineFails(nil)
+		time.Sleep(5 * time.Minute)
+		if task := b.task("web.1"); !task.Ready(false) || !b.running("web.1") {
+			t.Fatalf("%+v", task.Status)
+		}
+		b.engine.Exit(containerID("web.1"), 3)
+		b.state("web.1", model.TaskFailed)
+	})
+}
+
+func TestContainerIsRemovedWhenTheEngineIsBack(t *testing.T) {
+	for name, volumes := range map[string][]model.VolumeMount{"replaced meanwhile": nil, "not replaced beside its volume": {notes}} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := withoutEngine(t, volumes...)
+				time.Sleep(5 * time.Minute)
+				task := b.task("web.1")
+				if task.Ready(false) || task.Live() != (volumes != nil) || !strings.Contains(task.Status.Message, "EOF") {
+					t.Errorf("%+v", task.Status)
+				}
+				b.engineFails(nil)
+				b.state("web.1", model.TaskLost)
+				b.until("container removed", func() bool { return len(b.engine.IDs()) == 0 })
+			})
+		})
+	}
+}
+
+func TestNextAgentContinuesATaskThatCouldNotBeRemoved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := withoutEngine(t, notes)
+		time.Sleep(5 * time.Minute)
+		b.stop()
+		b.engineFails(nil)
+		b.start()
+		b.until("ready", func() bool { return b.task("web.1").Ready(false) })
+	})
+}
+
+func TestTaskWithAVolumeEndsOnlyWithItsContainer(t *testing.T) {
+	for want, startErr := range map[model.TaskState]error{model.TaskKilled: nil, model.TaskFailed: runtime.ErrCommand} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newBench(t)
+			b.engine.Fail("Start", startErr)
+			b.engine.Fail("Remove", runtime.ErrUnavailable)
+			b.start()
+			b.app(model.AppSpec{Image: "web:1", Volumes: []model.VolumeMount{notes}})
+			b.place("web.1")
+			time.Sleep(time.Minute)
+			b.do(&command.StopTasks{Tasks: []string{"web.1"}, Why: "scaled down"})
+			time.Sleep(5 * time.Minute)
+			if task := b.task("web.1"); !task.Live() {
+				t.Errorf("%s beside its container", task.Status.State)
+			}
+			b.engine.Fail("Remove", nil)
+			b.state("web.1", want)
+		})
+	}
+}
