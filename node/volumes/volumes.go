@@ -51,6 +51,8 @@ type Service struct {
 	replaced sync.Map // identity -> a term of which other masters have said that it is over
 	warned   sync.Map // identity -> the epoch for which replace has logged why copies cannot take over
 
+	mountLocks sync.Map // identity -> *sync.Mutex, see lockMount
+
 	mounting   singleflight.Group // of other NFS servers
 	unmounting sync.Mutex         // held while unused ones are unmounted
 	sizing     sync.Mutex         // held while the file system of a local volume is made, mounted, enlarged or removed
@@ -160,6 +162,7 @@ func (v *Service) Mount(ctx context.Context, name string) (string, error) {
 		return v.makeLocal(ctx, vol)
 	}
 	spec := v.spec(vol.Identity())
+	defer v.lockMount(spec.Volume)()
 	if err := mount.Mount(ctx, spec); err != nil {
 		fix := "the node that serves it must be alive; see which one it is: appliance volumes"
 		if env, n := state.Environments.Get(snap, vol.Env), state.Nodes.Get(snap, v.Node.ID); env != nil && n != nil && !env.Selects(n) {
@@ -337,24 +340,34 @@ func (v *Service) sweep(ctx context.Context) {
 	if !v.sync(ctx) {
 		return // later
 	}
-	snap := v.Store.Snapshot()
-	used := map[string]bool{} // volume names
-	for t := range state.Tasks.By(snap, "node", v.Node.ID) {
-		if t.Live() {
-			for _, claim := range command.Claims(snap, t) {
-				used[claim.Volume] = true
-			}
-		}
-	}
 	for _, m := range mounts {
-		name := model.VolumeName(m.Volume)
-		if vol := state.Volumes.Get(snap, name); used[name] && (vol == nil || vol.Identity() == m.Volume) {
-			continue
-		}
-		if err := mount.Unmount(ctx, v.stateDir(), m.Target); err != nil && !errors.Is(err, mount.ErrBusy) {
+		if err := v.unmountUnused(ctx, m.Spec); err != nil && !errors.Is(err, mount.ErrBusy) {
 			v.Log.Warn("cannot unmount an unused volume", "volume", m.Volume, "err", err)
 		}
 	}
+}
+
+// unmountUnused checks and unmounts under one lock. A task is in the state before its volumes are mounted, so it is
+// either seen here, or gets a new mount afterwards.
+func (v *Service) unmountUnused(ctx context.Context, m mount.Spec) error {
+	defer v.lockMount(m.Volume)()
+	snap, name := v.Store.Snapshot(), model.VolumeName(m.Volume)
+	if vol := state.Volumes.Get(snap, name); vol == nil || vol.Identity() == m.Volume {
+		for t := range state.Tasks.By(snap, "node", v.Node.ID) {
+			if t.Live() && slices.ContainsFunc(command.Claims(snap, t), func(c model.Claim) bool { return c.Volume == name }) {
+				return nil
+			}
+		}
+	}
+	return mount.Unmount(ctx, v.stateDir(), m.Target)
+}
+
+// lockMount locks the mount of one volume: to unmount it may take seconds, for which others shall not wait.
+func (v *Service) lockMount(identity string) (unlock func()) {
+	entry, _ := v.mountLocks.LoadOrStore(identity, new(sync.Mutex))
+	mu := entry.(*sync.Mutex)
+	mu.Lock()
+	return mu.Unlock
 }
 
 // Ensure creates a volume if it does not exist. The leader calls it for the

@@ -2,10 +2,8 @@ package volumes
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"hash/fnv"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -127,22 +125,7 @@ func TestVolumesAreForNodesWithATaskThatMountsThem(t *testing.T) {
 func TestUnusedVolumesAreUnmountedOnlyWhenTheStateIsCurrent(t *testing.T) {
 	c := commandtest.New()
 	v := &Service{Config: Config{Node: config.Config{ID: "id-ms1", Run: t.TempDir()}, Store: c.Store, Log: slog.New(slog.DiscardHandler)}}
-	if err := os.MkdirAll(v.stateDir(), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	// The record of a mount whose target is not mounted: unmounting it removes
-	// only the record.
-	target := filepath.Join(t.TempDir(), "notes")
-	h := fnv.New64a()
-	h.Write([]byte(target))
-	file := filepath.Join(v.stateDir(), fmt.Sprintf("mount-%016x.json", h.Sum64()))
-	raw, err := json.Marshal(mount.Status{Spec: mount.Spec{Volume: "notes", Target: target, StateDir: v.stateDir()}, Kind: mount.KindKernel})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(file, raw, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	file := recordMount(t, mount.Spec{Volume: "notes", Target: filepath.Join(t.TempDir(), "notes"), StateDir: v.stateDir()}) + ".json"
 	v.Sync = func(context.Context) error { return errors.New("no master answers") }
 	v.sweep(t.Context())
 	if _, err := os.Stat(file); err != nil {
@@ -162,7 +145,7 @@ func storage(t *testing.T, c *commandtest.Cluster, id, dir string) *Service {
 	v := &Service{Config: Config{Node: config.Config{ID: id, Data: t.TempDir(), Run: t.TempDir()}, Store: c.Store, Proposer: c, Log: slog.New(slog.DiscardHandler),
 		Sync: func(context.Context) error { return nil }, Lost: func(string) bool { return false }}}
 	var err error
-	if v.server, err = server.Open(dir, server.Options{Reserve: 1 << 20, Authorize: v.authorize, Copies: v.copies, Blocks: v.blocks}); err != nil {
+	if v.server, err = server.Open(dir, server.Options{Reserve: 1 << 20, Authorize: v.authorize, Users: v.users, Copies: v.copies, Blocks: v.blocks}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { v.server.Close() })

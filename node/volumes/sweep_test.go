@@ -1,0 +1,86 @@
+package volumes
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"net"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"appliance/nfs/mount"
+	"appliance/raft/command"
+	"appliance/raft/command/commandtest"
+	"appliance/raft/model"
+	"appliance/raft/needs"
+)
+
+func TestMain(m *testing.M) {
+	mount.Applet()
+	os.Exit(m.Run())
+}
+
+// recordMount writes the record of a mount whose target is not mounted. It returns the path of its files without extension.
+func recordMount(t *testing.T, s mount.Spec) (base string) {
+	t.Helper()
+	h := fnv.New64a()
+	h.Write([]byte(s.Target))
+	base = filepath.Join(s.StateDir, fmt.Sprintf("mount-%016x", h.Sum64()))
+	raw, err := json.Marshal(mount.Status{Spec: s, Kind: mount.KindFUSE})
+	if err := errors.Join(err, os.MkdirAll(s.StateDir, 0o700), os.WriteFile(base+".json", raw, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	return base
+}
+
+// While a sweep waits for the process of one unused mount, a task gets that volume or the next one.
+func TestSweepKeepsTheMountOfANewTask(t *testing.T) {
+	needs.Root(t)
+	needs.Device(t, "/dev/fuse")
+	for _, name := range []string{"a", "b"} {
+		t.Run(name, func(t *testing.T) {
+			c := commandtest.New()
+			v := masters(t, c, "mm1")["mm1"]
+			var err error
+			if v.listener, err = net.Listen("unix", v.socket()); err != nil {
+				t.Fatal(err)
+			}
+			ctx, stop := context.WithCancel(context.Background())
+			var serving, racing sync.WaitGroup
+			serving.Go(func() { _ = v.ServeMounts(ctx) })
+			defer serving.Wait()
+			defer stop()
+			c.Must(&command.PutVolume{Volume: model.Volume{Name: name, Primary: "id-mm1", InSync: []string{"id-mm1"}}})
+			eventually(t, "it is served", func() bool { return v.server.Serves(name) })
+			recordMount(t, v.spec("b"))
+			waits, end := hangAt(t, recordMount(t, v.spec("a"))+".lock")
+			racing.Go(func() { v.sweep(ctx) })
+			eventually(t, "the sweep waits", waits)
+
+			c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: name, Path: "/data"}}})
+			c.Task("db.1", "/test/db", "mm1")
+			defer mount.ForceUnmount(ctx, v.stateDir(), v.spec(name).Target)
+			mounted := make(chan struct{})
+			racing.Go(func() {
+				defer close(mounted)
+				if _, err := v.Mount(ctx, name); err != nil {
+					t.Error(err)
+				}
+			})
+			select {
+			case <-mounted:
+			case <-time.After(time.Second): // it may wait for the sweep
+			}
+			end()
+			racing.Wait()
+			if left, err := mount.List(v.stateDir()); err != nil || len(left) != 1 || left[0].Volume != name || !left[0].Healthy {
+				t.Errorf("the mounts are %+v, %v", left, err)
+			}
+		})
+	}
+}
