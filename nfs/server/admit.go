@@ -3,7 +3,9 @@ package server
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net"
+	"slices"
 	"strings"
 	"time"
 
@@ -36,15 +38,8 @@ func (s *Server) admit(c net.Conn, peer, volume string) (*conn, error) {
 func (x *export) admit(nc net.Conn, peer string) (*conn, error) {
 	x.admission.Lock()
 	defer x.admission.Unlock()
-	if x.o.Users != nil {
-		users := x.o.Users(x.name)
-		uses := func(node string) bool { return node == inside || users(node) }
-		if !uses(peer) {
-			return nil, fmt.Errorf("%w: %s no longer uses volume %s", ErrDenied, peer, x.name) // the client retries and gets the reason from Authorize
-		}
-		if err := x.fenceOthers(uses); err != nil {
-			return nil, err
-		}
+	if err := x.fenceFor(peer); err != nil {
+		return nil, err
 	}
 	c := &conn{x: x, c: nc, peer: peer, gone: make(chan struct{}), done: make(chan struct{})}
 	x.mu.Lock()
@@ -55,6 +50,38 @@ func (x *export) admit(nc net.Conn, peer string) (*conn, error) {
 	x.conns[c] = true
 	x.wg.Add(1)
 	return c, nil
+}
+
+// Readmit calls which for the node of each connection. If it selects one, others are fenced as for a new connection.
+func (s *Server) Readmit(volume string, which func(node string) bool) error {
+	x, err := s.export(volume)
+	if err != nil {
+		return err
+	}
+	x.admission.Lock()
+	defer x.admission.Unlock()
+	x.mu.Lock()
+	conns := slices.Collect(maps.Keys(x.conns))
+	x.mu.Unlock()
+	for _, c := range conns {
+		if which(c.peer) {
+			err = errors.Join(err, x.fenceFor(c.peer))
+		}
+	}
+	return err
+}
+
+// fenceFor checks that a peer uses the volume, and fences the nodes that do not. The caller holds x.admission.
+func (x *export) fenceFor(peer string) error {
+	if x.o.Users == nil {
+		return nil
+	}
+	users := x.o.Users(x.name)
+	uses := func(node string) bool { return node == inside || users(node) }
+	if !uses(peer) {
+		return fmt.Errorf("%w: %s no longer uses volume %s", ErrDenied, peer, x.name) // the client retries and gets the reason from Authorize
+	}
+	return x.fenceOthers(uses)
 }
 
 // fenceOthers fences all nodes that do not use the volume any more. When it returns, none of their

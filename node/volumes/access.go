@@ -85,6 +85,33 @@ func (v *Service) authorize(peer, identity string) error {
 	return nil
 }
 
+// watchWriters has previous writers fenced when the next one is placed on a node that is connected already, until ctx
+// ends: the task gets the mount that is there, so nothing is admitted. That is done once for each task, because a fence
+// also ends mounts that are only between two tasks.
+func (w *worker) watchWriters(ctx context.Context) {
+	var known []string // task ids
+	for ctx.Err() == nil {
+		snap := w.v.Store.Snapshot()
+		var writers []string
+		err := w.v.server.Readmit(w.identity, func(node string) (isNew bool) {
+			for _, c := range claims(snap, w.identity, node) {
+				if c.OneWriter {
+					writers, isNew = append(writers, c.Task), isNew || !slices.Contains(known, c.Task)
+				}
+			}
+			return isNew
+		})
+		if err == nil {
+			known = writers
+		} else if len(writers) > 0 { // else the volume is not served here
+			w.v.Log.Warn("cannot fence the previous writer of a volume yet", "volume", w.identity, "err", err)
+		}
+		wait, cancel := context.WithTimeout(ctx, retryEvery)
+		_ = snap.Wait(wait, state.Tasks.Name)
+		cancel()
+	}
+}
+
 // fence revokes at once the locks of nodes that were declared down, so that
 // tasks on other nodes that share the volume do not wait for leases to expire.
 // The only writer of a volume keeps it until the next writer comes.

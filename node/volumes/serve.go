@@ -36,6 +36,9 @@ func (v *Service) serve(ctx context.Context) error {
 			if _, has := v.workers.LoadOrStore(w.identity, w); !has {
 				all.Go(func() {
 					defer v.workers.Delete(w.identity)
+					ctx, cancel := context.WithCancel(ctx)
+					defer cancel()
+					all.Go(func() { w.watchWriters(ctx) })
 					w.run(ctx)
 				})
 			}
