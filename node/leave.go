@@ -2,6 +2,7 @@ package node
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -18,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Leave removes a node from this machine: its containers, its mounts, and its data with
+// Leave removes a node from this machine: its containers, mounts and secrets, and its data with
 // images and volumes. The node must have stopped. After an error it can be repeated.
 func Leave(data, run string) error {
 	lock, err := config.LockData(data)
@@ -37,6 +38,9 @@ func Leave(data, run string) error {
 		if err := endContainers(c); err != nil {
 			return err
 		}
+	}
+	if err := removeSecrets(secretDir(run)); err != nil {
+		return err
 	}
 	if there, _ := network.HostPortsFiltered(); there { // a kernel without nftables has none
 		if err := network.RemoveHostPortFilter(); err != nil {
@@ -66,6 +70,21 @@ func Leave(data, run string) error {
 // node stops. Those of a Docker engine stay.
 func endContainers(c config.Config) error {
 	return containerd.Sweep(containerd.Config{Node: c.ID, Root: c.Dir("containers"), Run: filepath.Join(c.Run, "c")})
+}
+
+// secretDir returns where the agent keeps the plain secrets of its tasks.
+func secretDir(run string) string { return filepath.Join(run, "secrets") }
+
+// removeSecrets removes dir, which may be a tmpfs of its own. The files go first: a
+// container that has them mounted would keep them in memory.
+func removeSecrets(dir string) error {
+	if err := os.RemoveAll(dir); !errors.Is(err, unix.EBUSY) {
+		return err
+	}
+	if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {
+		return fmt.Errorf("unmount %s: %w", dir, err)
+	}
+	return os.RemoveAll(dir)
 }
 
 // removeData empties the data directory. It unmounts volumes first, since their files

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -51,5 +52,33 @@ func TestLeaveRefusesWhileTheNodeRuns(t *testing.T) {
 	}
 	if _, err := os.Stat(filepath.Join(data, "kept")); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestLeaveRemovesSecrets(t *testing.T) {
+	needs.Root(t)
+	for name, ownTmpfs := range map[string]bool{"in the run directory": false, "in their own tmpfs": true} {
+		t.Run(name, func(t *testing.T) {
+			run := t.TempDir()
+			dir := filepath.Join(run, "secrets")
+			err := os.Mkdir(dir, 0o700)
+			if ownTmpfs {
+				err = errors.Join(err, unix.Mount("tmpfs", dir, "tmpfs", 0, ""))
+				t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+			}
+			task := filepath.Join(dir, "web-1")
+			err = errors.Join(err, os.Mkdir(task, 0o755), os.WriteFile(filepath.Join(task, "db"), []byte("s3cret"), 0o444))
+			mounted, openErr := os.OpenRoot(task) // like a container of Docker, which stays
+			if err := errors.Join(err, openErr, Leave(t.TempDir(), run)); err != nil {
+				t.Fatal(err)
+			}
+			defer mounted.Close()
+			if raw, err := mounted.ReadFile("db"); err == nil {
+				t.Errorf("%q is left", raw)
+			}
+			if _, err := os.Stat(dir); err == nil {
+				t.Error("the directory is left")
+			}
+		})
 	}
 }

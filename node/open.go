@@ -388,7 +388,7 @@ func (n *Node) openAgent(ctx context.Context) error {
 	n.agent, err = agent.Open(agent.Config{
 		Node: n.cfg.ID, Name: n.cfg.Name, Addr: n.cfg.Advertise, Dir: n.cfg.Dir("agent"),
 		Store: n.store, Proposer: n.proposer, Runtime: rt, Volumes: n.volumes, Fresh: n.ready.InContact, Sync: n.core.Linearize,
-		Secrets: n.trust.Secrets.Fetch, SecretDir: filepath.Join(n.cfg.Run, "secrets"),
+		Secrets: n.trust.Secrets.Fetch, SecretDir: secretDir(n.cfg.Run),
 		Drained: n.drains.Wait, EndIdle: network.EndIdle, Filtered: filter.Await, Registry: ref.Loopback, Nameservers: nameservers, Log: n.log,
 	})
 	if err != nil {
