@@ -82,6 +82,12 @@ func (c *Config) cgroup() string   { return network.ContainerCgroup(c.Node) }
 func (c *Config) embedded() bool   { return c.Address == "" }
 func (c *Config) shimLink() string { return filepath.Join(c.bin(), shimName) }
 
+// HasContainers reports whether the driver has containers that were created since the last boot. It needs no engine.
+func HasContainers(cfg Config) bool {
+	entries, _ := os.ReadDir(cfg.files())
+	return len(entries) > 0
+}
+
 func (c *Config) makeDirs() error {
 	for _, d := range []string{c.Run, c.shims(), c.exits(), c.files(), c.fifos(), c.Root, c.bin(), c.tmp()} {
 		if err := os.MkdirAll(d, 0o700); err != nil {
