@@ -174,7 +174,8 @@ func (a *app) backupRestoreCmd() *cobra.Command {
 		Long: `Fill an empty cluster from a backup, the newest if you name none. Run it on the first
 machine of a new cluster, after appliance init and before you deploy anything. Apps,
 settings, secrets, images and volumes are as they were; the cluster keeps its own
-identity, CA and nodes. Then let the other machines join.
+identity, CA, nodes and virtual address. Then let the other machines join, and make new
+API tokens: the restored ones name the old CA, so clients refuse HTTPS with them.
 
 With --volume the cluster can be in use, and nothing in it is changed: it gets a snapshot
 of that volume with the time of the backup in its name. Copy files from it with appliance
@@ -213,6 +214,7 @@ repository can be read.`,
 			if len(out.Empty) > 0 && len(out.Ran) > 0 {
 				p.Line("these apps had run once; if one has prepared such a volume, restart it: %s", strings.Join(out.Ran, ", "))
 			}
+			printNotRestored(p, out.VIP, out.Tokens)
 			if len(out.Damaged) > 0 {
 				p.Line("these have damaged files, whose damaged parts cannot be read: %s", strings.Join(out.Damaged, ", "))
 			}

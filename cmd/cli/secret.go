@@ -30,7 +30,7 @@ takes precedence over one of the same name for all environments.`}
 	cmd.AddCommand(a.secretPutCmd(), a.secretListCmd(), a.secretRemoveCmd(),
 		a.rotateCmd(model.RingSeal, "rotate-key", `Create a new key, copy it to all masters, and encrypt all secrets with it. Values
 and versions do not change, and apps are not affected. The masters keep the old
-key, so that older snapshots can be restored.`))
+key, so that older snapshots can be restored; those that join later do not get it.`))
 	return cmd
 }
 

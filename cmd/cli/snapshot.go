@@ -229,6 +229,7 @@ the image index; the new cluster keeps its own identity, CA and nodes. Afterward
 					return
 				}
 				p.Line("restored the state of %s (index %d, now %d)", out.Header.Time.Local().Format(time.DateTime), out.Header.Index, out.Index)
+				printSealedWith(p, out.SealedWith, "an older master")
 				if len(out.Volumes) > 0 {
 					p.Line("these volumes were deleted since then, so their apps get empty ones: %s", strings.Join(out.Volumes, ", "))
 				}
@@ -242,15 +243,31 @@ the image index; the new cluster keeps its own identity, CA and nodes. Afterward
 func printAdopted(p *ui.Printer, r api.RestoredSnapshot) {
 	p.Line("this cluster now has the state of %s at %s (index %d there, now %d)", ui.Or(r.Header.Name), r.Header.Time.Local().Format(time.DateTime), r.Header.Index, r.Index)
 	p.Line("its machines are not part of this cluster: on each run appliance leave --accept-risk=lose-local-data, then appliance join")
-	if len(r.SealedWith) > 0 {
-		p.Line("secrets encrypted with %s cannot be decrypted: copy %s from a lost master's data directory to pki/keys of each master here, or set them again",
-			strings.Join(r.SealedWith, ", "), "pki/keys/"+strings.Join(r.SealedWith, ".key, pki/keys/")+".key")
-	}
+	printSealedWith(p, r.SealedWith, "a lost master")
+	printNotRestored(p, r.VIP, r.Header.Tables[state.APITokens.Name])
 	if len(r.Volumes) > 0 {
 		p.Line("these volumes are empty, because their data was on the lost masters: %s", strings.Join(r.Volumes, ", "))
 	}
 	if r.Header.Tables[state.Tags.Name] > 0 {
 		p.Line("images have to be pushed again: the snapshot has only their index")
+	}
+}
+
+// printSealedWith names the keys that restored secrets lack, and who has them.
+func printSealedWith(p *ui.Printer, keys []string, holder string) {
+	if len(keys) > 0 {
+		p.Line("secrets encrypted with %s cannot be decrypted: copy %s from %s's data directory to pki/keys of each master here, or set them again",
+			strings.Join(keys, ", "), "pki/keys/"+strings.Join(keys, ".key, pki/keys/")+".key", holder)
+	}
+}
+
+// printNotRestored says what visitors and clients of a lost cluster still need.
+func printNotRestored(p *ui.Printer, vip string, tokens int) {
+	if vip != "" {
+		p.Line("this cluster has no virtual address; if the other one is off, take its: appliance set --vip %s", vip)
+	}
+	if tokens > 0 {
+		p.Line("restored API tokens name the other cluster's CA, so clients refuse HTTPS with them: replace them (appliance token --help)")
 	}
 }
 

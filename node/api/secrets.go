@@ -17,6 +17,8 @@ type Secrets interface {
 	// PutSecret stores the next version of a secret; env "" means all
 	// environments.
 	PutSecret(ctx context.Context, p command.Proposer, env, name string, value []byte) (*model.Secret, error)
+	// SealKeys returns the keys that the secrets of a state need, and why others cannot be read, by id.
+	SealKeys(*state.Snapshot) (keys map[string][]byte, failed map[string]error)
 }
 
 // SecretView is a secret without its value.

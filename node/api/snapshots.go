@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"maps"
 	"net/http"
+	"slices"
 	"time"
 
 	"appliance/raft/archive"
@@ -63,15 +65,17 @@ func (s *Server) restoreSnapshot(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	// Every node checks it again; this check keeps bad files out of the log.
-	if _, _, err := command.LoadArchive(s.Store.Snapshot(), bytes.NewReader(file), int64(len(file)), risk == RiskOtherCluster); err != nil {
-		return err
+	foreign := risk == RiskOtherCluster
+	head, then, refusal := command.LoadArchive(s.Store.Snapshot(), bytes.NewReader(file), int64(len(file)), foreign)
+	if refusal != nil {
+		return refusal
 	}
 	id := pki.ShortID()
-	if err := command.Stage(ctx, s.Proposer, id, file); err != nil {
+	if err := command.PrepareRestore(ctx, s.Proposer, id, head, then, foreign, time.Now().UTC()); err != nil {
 		s.dropRestore(ctx, id)
 		return err
 	}
-	res, err := command.Do(ctx, s.Proposer, &command.EndRestore{ID: id, Commit: true, At: time.Now().UTC(), Foreign: risk == RiskOtherCluster})
+	res, err := command.Do(ctx, s.Proposer, &command.EndRestore{ID: id, Commit: true, At: time.Now().UTC(), Foreign: foreign})
 	if err != nil {
 		s.dropRestore(ctx, id)
 		return err
@@ -81,6 +85,12 @@ func (s *Server) restoreSnapshot(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	out.Index = res.Index
+	if foreign {
+		out.VIP = command.OtherVIP(s.Store.Snapshot(), then.Snapshot())
+	} else if s.Secrets != nil { // masters that have joined since a rotation do not have the previous key
+		_, missing := s.Secrets.SealKeys(then.Snapshot())
+		out.SealedWith = slices.Sorted(maps.Keys(missing))
+	}
 	s.Log.Info("the state was replaced by a snapshot", "index", out.Index, "snapshot", out.Header.Index, "time", out.Header.Time)
 	return answer(w, http.StatusOK, out)
 }
@@ -88,7 +98,8 @@ func (s *Server) restoreSnapshot(w http.ResponseWriter, r *http.Request) error {
 // RestoredSnapshot is the answer of POST /snapshot/restore.
 type RestoredSnapshot struct {
 	command.Restored
-	Index uint64 `json:"index"` // log index at which all nodes have the restored state
+	Index uint64 `json:"index"`         // log index at which all nodes have the restored state
+	VIP   string `json:"vip,omitempty"` // that the other cluster had, and this one does not have
 }
 
 // dropRestore removes the staged pieces. If that fails, the next restore does

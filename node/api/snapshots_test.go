@@ -3,8 +3,10 @@ package api_test
 import (
 	"bytes"
 	"encoding/json"
+	"io/fs"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"testing"
 
 	"appliance/node/api"
@@ -61,6 +63,37 @@ func TestSnapshotIsSavedAndRestored(t *testing.T) {
 		if w.Code != http.StatusForbidden {
 			t.Errorf("denied request got %d", w.Code)
 		}
+	}
+}
+
+// keyless is a master that has none of the keys of a snapshot.
+type keyless struct{ api.Secrets }
+
+func (keyless) SealKeys(*state.Snapshot) (map[string][]byte, map[string]error) {
+	return nil, map[string]error{"seal-old": fs.ErrNotExist}
+}
+
+func TestRestoreSaysWhatIsMissing(t *testing.T) {
+	h, other := newFixture(t), commandtest.New()
+	h.server.Secrets = keyless{}
+	other.Must(&command.InitCluster{Cluster: model.Cluster{ID: "other", VIP: "192.0.2.100"}})
+	var theirs bytes.Buffer
+	if err := archive.Write(&theirs, other.Store.Snapshot(), archive.Header{}); err != nil {
+		t.Fatal(err)
+	}
+	restore := func(risk string, file []byte) (out api.RestoredSnapshot) {
+		w := h.send("POST", "/snapshot/restore?accept-risk="+risk, file)
+		if err := json.Unmarshal(w.Body.Bytes(), &out); w.Code != 200 || err != nil {
+			t.Fatalf("%d %s %v", w.Code, w.Body, err)
+		}
+		return out
+	}
+	if out := restore(api.RiskReplaceState, h.send("GET", "/snapshot", nil).Body.Bytes()); !slices.Equal(out.SealedWith, []string{"seal-old"}) || out.VIP != "" {
+		t.Errorf("its own: %+v", out)
+	}
+	h.Must(&command.SetVIP{})
+	if out := restore(api.RiskOtherCluster, theirs.Bytes()); out.VIP != "192.0.2.100" {
+		t.Errorf("another one's: %+v", out)
 	}
 }
 

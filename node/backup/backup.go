@@ -4,6 +4,7 @@ package backup
 
 import (
 	"archive/tar"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,7 +41,12 @@ type Config struct {
 	// Exec runs a command in a task. See shell.Server.Command.
 	Exec func(ctx context.Context, t *model.Task, args []string, stderr io.Writer) (exitCode int, err error)
 	Log  *slog.Logger
+
+	stateLimit uint64 // 0: command.MaxRestore; only tests set it
 }
+
+// maxState is the size in bytes of the largest state that can be restored.
+func (c *Config) maxState() uint64 { return cmp.Or(c.stateLimit, command.MaxRestore) }
 
 // Keys has the keys that encrypt the secrets in the state. See trust.Secrets.
 type Keys interface {
@@ -427,9 +433,13 @@ func (w *writer) state(ctx context.Context, snap *state.Snapshot, now time.Time)
 			return err
 		}
 	}
-	return w.put(ctx, stateFile, func(to io.Writer) error {
+	err := w.put(ctx, stateFile, func(to io.Writer) error {
 		return archive.Write(to, snap, archive.Header{Time: now, Term: w.Term(), Version: w.Version})
 	})
+	if size := uint64(w.files[stateFile].Size); err == nil && size > w.maxState() { // its volumes can be restored one by one
+		w.lack("state", fmt.Errorf("it has %d MiB, and only %d can be restored: delete large keys and values", size>>20, w.maxState()>>20))
+	}
+	return err
 }
 
 // images adds all blobs of the registry. Those of an earlier backup are not read again: a digest

@@ -263,6 +263,67 @@ func TestRestoreRunsNothingAgainThatRunsOnce(t *testing.T) {
 	}
 }
 
+// The log of a new cluster is short, and days may have passed. Rollbacks, routes and projects depend on what was created first.
+func TestRestoreKeepsHistoryAndDeadlines(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	lost, next := newMaster(t, "lost"), newMaster(t, "next")
+	began := time.Now().Add(-72 * time.Hour)
+	var apps, history []string
+	deploy := func(app, id string) {
+		lost.Must(&command.CreateRelease{Release: model.Release{App: app}, Instances: 1,
+			Deployment: model.Deployment{ID: id, Kind: "deploy", StartedAt: began, Deadline: began.Add(time.Hour)}})
+	}
+	for i := 99; i > 30; i-- { // against the order of their names
+		apps = append(apps, fmt.Sprint("/test/app", i))
+		deploy(apps[len(apps)-1], fmt.Sprint("first", i))
+		lost.Must(&command.EndDeployment{ID: fmt.Sprint("first", i), State: model.DeploymentSucceeded, At: began})
+	}
+	history = append(history, "first99")
+	for _, id := range []string{"c", "b", "a"} {
+		history = append(history, id)
+		if deploy(apps[0], id); id != "a" {
+			lost.Must(&command.EndDeployment{ID: id, State: model.DeploymentSucceeded, At: began})
+		}
+	}
+	lost.create(t, at, 0)
+	if _, err := next.Restore(t.Context(), at, "", quiet); err != nil {
+		t.Fatal(err)
+	}
+	next.Deploy(model.AppSpec{ID: "/test/app00", Instances: 1})
+	apps = append(apps, "/test/app00")
+
+	snap := next.Cluster.Store.Snapshot()
+	for i, id := range apps[1:] {
+		if a, before := state.Apps.Get(snap, id), state.Apps.Get(snap, apps[i]); a.CreateIndex <= before.CreateIndex || before.FailuresIndex > a.ModifyIndex {
+			t.Fatalf("%+v follows %+v", a, before)
+		}
+	}
+	for i, id := range history[1:] {
+		if d, before := state.Deployments.Get(snap, id), state.Deployments.Get(snap, history[i]); d.CreateIndex <= before.CreateIndex || !before.StartedAt.Equal(began) {
+			t.Errorf("%+v follows %+v", d, before)
+		}
+	}
+	if d := state.Deployments.Get(snap, "a"); d.State != model.DeploymentRunning || d.Deadline.Before(time.Now()) || d.Deadline.Sub(d.StartedAt) != time.Hour {
+		t.Errorf("the one that was running is %+v", d)
+	}
+}
+
+func TestBackupWithTooLargeAStateIsNotComplete(t *testing.T) {
+	at, m, next := Place{Repository: t.TempDir(), Password: "correct horse"}, newMaster(t, "m"), newMaster(t, "next")
+	m.stateLimit, next.stateLimit = 100, 100
+	m.volume(t, "shop", "text")
+	b, err := m.Create(t.Context(), at, 0, quiet)
+	if err != nil || !slices.Equal(b.Missing, []string{"state"}) {
+		t.Fatalf("%+v, %v", b, err)
+	}
+	if _, err := next.Restore(t.Context(), at, b.ID, quiet); !strings.Contains(fmt.Sprint(err), "--volume") {
+		t.Error("all of it:", err)
+	}
+	if out, err := next.RestoreVolume(t.Context(), at, "", "shop", quiet); err != nil || next.content(t, out.Volumes[0]) != "text" {
+		t.Error("its volume:", err)
+	}
+}
+
 // An app has deleted its data, in a cluster that is in use.
 func TestRestoreOneVolume(t *testing.T) {
 	link := filepath.Join(t.TempDir(), "backup")

@@ -26,8 +26,10 @@ type Restored struct {
 	Backup
 	Apps    int      `json:"apps"`
 	Volumes []string `json:"volumes,omitempty"`
-	Empty   []string `json:"empty,omitempty"` // volumes that the backup does not have
-	Ran     []string `json:"ran,omitempty"`   // apps that run once, and do not run again
+	Empty   []string `json:"empty,omitempty"`  // volumes that the backup does not have
+	Ran     []string `json:"ran,omitempty"`    // apps that run once, and do not run again
+	VIP     string   `json:"vip,omitempty"`    // that the other cluster had, and this one does not have
+	Tokens  int      `json:"tokens,omitempty"` // for the API; they name the CA of the other cluster
 }
 
 // Restore fills this cluster, which must be empty, from a backup: that with the id, or the newest if
@@ -163,10 +165,11 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 		return model.Errorf(model.CodeConflict, "the backup is of this cluster").Because("a whole backup can only fill a new one").
 			Try("get the data of one volume back with --volume NAME; nothing was changed")
 	}
-	file, head, then, err := r.state(ctx)
+	head, store, err := r.state(ctx)
 	if err != nil {
 		return err
 	}
+	then := store.Snapshot()
 	unsure := false // whether the state may have the volumes after an error
 	volumes, err := r.volumes(ctx, then, out)
 	if err == nil {
@@ -175,7 +178,7 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 	if err == nil {
 		r.report(fmt.Sprintf("restoring the state of %s", head.Time.Local().Format(time.DateTime)))
 		allKeys := !slices.ContainsFunc(out.Missing, func(part string) bool { return strings.HasPrefix(part, keyDir) })
-		unsure, err = r.commit(ctx, file, volumes, withoutData(then, out), allKeys)
+		unsure, err = r.commit(ctx, head, store, volumes, withoutData(then, out), allKeys)
 	}
 	if unsure {
 		return err
@@ -186,7 +189,7 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 		}
 		return err
 	}
-	out.Apps = state.Apps.Count(then)
+	out.Apps, out.Tokens, out.VIP = state.Apps.Count(then), state.APITokens.Count(then), command.OtherVIP(r.Store.Snapshot(), then)
 	// Parts that were here for more than an hour before the state named them may be gone.
 	if err := errors.Join(r.images(ctx), r.Keys.ResealAll(ctx)); err != nil {
 		return model.Errorf(model.CodeUnavailable, "the cluster was restored, but not completely").Because("%v", err).Try("see what is missing: appliance doctor")
@@ -208,7 +211,7 @@ func (r *reader) discard(ctx context.Context, v model.Volume) error {
 
 // volume restores one volume, with the settings that it had.
 func (r *reader) volume(ctx context.Context, name string, out *Restored) error {
-	file, err := r.stateFile(ctx)
+	file, err := r.stateFile(ctx, maxStateRead)
 	if err != nil {
 		return err
 	}
@@ -234,25 +237,33 @@ func (r *reader) volume(ctx context.Context, name string, out *Restored) error {
 	return err
 }
 
-func (r *reader) stateFile(ctx context.Context) ([]byte, error) {
+// maxStateRead limits the bytes of a state that is only looked at.
+const maxStateRead = 1 << 30
+
+// stateFile reads the state's file, if that has at most limit bytes.
+func (r *reader) stateFile(ctx context.Context, limit uint64) ([]byte, error) {
 	f, ok := r.files[stateFile]
-	if !ok || f.Size > command.MaxRestore {
-		return nil, model.Errorf(model.CodeInvalid, "this is no backup of a cluster").Because("it has no file %s, or a very large one", stateFile)
+	if !ok {
+		return nil, model.Errorf(model.CodeInvalid, "this is no backup of a cluster").Because("it has no file %s", stateFile)
+	}
+	if uint64(f.Size) > limit {
+		return nil, model.Errorf(model.CodeInvalid, "the state of this backup cannot be restored").Because("it has more than %d MiB", limit>>20).
+			Try("name an earlier backup, or restore single volumes with --volume NAME")
 	}
 	return io.ReadAll(r.repo.Read(ctx, f))
 }
 
 // state reads the state's file, and checks whether this cluster can take it.
-func (r *reader) state(ctx context.Context) ([]byte, archive.Header, *state.Snapshot, error) {
-	file, err := r.stateFile(ctx)
+func (r *reader) state(ctx context.Context) (archive.Header, *state.Store, error) {
+	file, err := r.stateFile(ctx, r.maxState())
 	if err != nil {
-		return nil, archive.Header{}, nil, err
+		return archive.Header{}, nil, err
 	}
 	head, store, refusal := command.LoadArchive(r.Store.Snapshot(), bytes.NewReader(file), int64(len(file)), true)
 	if refusal != nil {
-		return nil, head, nil, refusal
+		return head, nil, refusal
 	}
-	return file, head, store.Snapshot(), nil
+	return head, store, nil
 }
 
 // volumes makes the volumes of the backup on this master. The state does not have them yet.
@@ -313,7 +324,7 @@ func withoutData(then *state.Snapshot, out *Restored) (again []string) {
 
 // commit replaces the state, and adds the volumes in the same entry: else apps would start with
 // empty ones.
-func (r *reader) commit(ctx context.Context, file []byte, volumes []model.Volume, again []string, allKeys bool) (unsure bool, err error) {
+func (r *reader) commit(ctx context.Context, head archive.Header, then *state.Store, volumes []model.Volume, again []string, allKeys bool) (unsure bool, err error) {
 	for name, f := range r.files {
 		id, ok := strings.CutPrefix(name, keyDir)
 		if !ok {
@@ -328,7 +339,7 @@ func (r *reader) commit(ctx context.Context, file []byte, volumes []model.Volume
 		}
 	}
 	id := pki.ShortID()
-	if err := command.Stage(ctx, r.Proposer, id, file); err != nil {
+	if err := command.PrepareRestore(ctx, r.Proposer, id, head, then, true, time.Now().UTC()); err != nil {
 		return false, err
 	}
 	level := command.ClusterLevel(r.Store.Snapshot())

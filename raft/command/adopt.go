@@ -71,6 +71,19 @@ func adopt(tx *state.Tx, index uint64, from *state.Snapshot, at time.Time, withK
 	return out
 }
 
+// OtherVIP returns the virtual address of the state from, if the cluster of s has none. It is not adopted: the other cluster
+// may still run, or this one be in another network.
+func OtherVIP(s, from *state.Snapshot) string {
+	for own := range state.Clusters.All(s) {
+		for other := range state.Clusters.All(from) {
+			if own.VIP == "" {
+				return other.VIP
+			}
+		}
+	}
+	return ""
+}
+
 // orderAgain removes what the cluster gets again by itself: certificates, and accounts at their CAs. Their keys are
 // sealed with a key that may be lost. If it is not, only those of the other cluster's own CA go: no public one signs before
 // the names lead to this cluster, and then visitors are already there.

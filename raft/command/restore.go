@@ -43,8 +43,8 @@ func (c *StageRestore) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	return nil, nil
 }
 
-// Stage stores a snapshot file in the state, for an EndRestore with the same id.
-func Stage(ctx context.Context, p Proposer, id string, file []byte) error {
+// stageFile stores a snapshot file in the state.
+func stageFile(ctx context.Context, p Proposer, id string, file []byte) error {
 	for n := 0; n*ChunkSize < len(file); n++ {
 		part := file[n*ChunkSize : min(len(file), (n+1)*ChunkSize)]
 		if _, err := Do(ctx, p, &StageRestore{ID: id, N: n, Data: part}); err != nil {
