@@ -330,6 +330,18 @@ func (f *File) lost(by Caller) bool {
 	return slices.ContainsFunc(by.Owners, func(owner string) bool { return f.locks[owner] != nil && f.locks[owner].lost })
 }
 
+// LostOwners returns those who have lost a lock that they have not released yet.
+func (f *File) LostOwners() (owners []string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for owner, l := range f.locks {
+		if l.lost {
+			owners = append(owners, owner)
+		}
+	}
+	return owners
+}
+
 // markLost records that the server has released an owner's locks. The owner's uncommitted data is
 // not sent again, because another client may have written there meanwhile.
 func (f *File) markLost(owner string, l *heldLocks) {

@@ -35,6 +35,8 @@ type cachedData struct {
 	due      int               // ranges that forget or announce have yet to drop
 	drops    uint64            // calls of dropRange until now
 	outdated bool              // see outdate
+	// directPages says that a direct handle has filled pages since the last lock, for a map or for sendfile(2).
+	directPages bool
 	refill
 }
 
@@ -204,13 +206,20 @@ func (fs *fileSystem) outdate(ino uint64) {
 
 // locked is called when a lock was acquired: what other clients wrote before must be visible now, in any file.
 func (fs *fileSystem) locked(by client.Caller, h *handle) {
-	if fs.c.Exclusive() != 0 && !fs.following.Load() || !fs.refresh(by) {
+	if fs.c.Exclusive() != 0 && !fs.following.Load() {
 		return
 	}
+	fs.refresh(by)
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	if d := fs.cached[h.ino]; d != nil && d.version.Open == 0 {
+	n := fs.nodes[h.ino]
+	if n == nil {
+		return
+	}
+	// A cached file may also have pages without a request, as after a truncation.
+	if d := &n.data; d.opens > 0 && d.version.Open == 0 || d.opens == 0 && (d.directPages || d.dropping > 0) {
+		d.directPages = false
 		d.dropping++
-		fs.drop(h.ino, d) // also pages that it has without a request, as after a truncation
+		fs.drop(h.ino, d)
 	}
 }

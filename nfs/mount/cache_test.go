@@ -78,6 +78,52 @@ func TestAnotherHostCutsWhatWasWritten(t *testing.T) {
 	}
 }
 
+// The kernel fills the pages of a read that ends early with zeros, and keeps them.
+func TestAnotherHostRewritesWhatIsRead(t *testing.T) {
+	cached, other := cachedAndOther(t)
+	for value := range byte(3) {
+		_, err := other.WriteAt(bytes.Repeat([]byte{value + 1}, 8192), 0)
+		must(t, err)
+		soon(t, "the new data", func() error {
+			var got [1]byte
+			if _, err := cached.ReadAt(got[:], 0); got[0] != value+1 {
+				return fmt.Errorf("%d instead of %d, %v", got[0], value+1, err)
+			}
+			return nil
+		})
+		time.Sleep(50 * dropAfter)
+		_, err = cached.Stat()
+		must(t, errors.Join(err, other.Truncate(0)))
+		_, _ = cached.ReadAt(make([]byte, 1), 0) // the kernel still has the old size
+	}
+}
+
+// Files of a shared volume have pages in the cache, too: for maps, and from Linux 6.5 on for sendfile(2).
+func TestLockDropsThePagesOfADirectFile(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	a, b := v.mount(1), v.mount(2)
+	there := openReadWrite(t, b+"/f")
+	must(t, there.Truncate(4096))
+	here := openReadWrite(t, a+"/f")
+	out, err := os.Create(t.TempDir() + "/out")
+	must(t, err)
+	defer out.Close()
+	m, err := unix.Mmap(int(here.Fd()), 0, 1, unix.PROT_READ, unix.MAP_PRIVATE)
+	must(t, err)
+	defer unix.Munmap(m)
+	for value := range byte(3) {
+		_, err := there.WriteAt([]byte{value}, 0)
+		must(t, errors.Join(err, lock(here, unix.F_RDLCK)))
+		_, mapped := out.Write(m) // in a system call, since a thread that waits for a page stops Go's collector
+		_, sent := unix.Sendfile(int(out.Fd()), int(here.Fd()), new(int64), 1)
+		must(t, errors.Join(mapped, sent, lock(here, unix.F_UNLCK)))
+	}
+	if got, err := os.ReadFile(out.Name()); !bytes.Equal(got, []byte{0, 0, 1, 1, 2, 2}) {
+		t.Error(got, err)
+	}
+}
+
 // besideAReader returns the mounts of a host that has no delegation, and of one that is not expected to write.
 func besideAReader(t *testing.T) (dir, other string) {
 	t.Parallel()
@@ -255,6 +301,17 @@ func TestWriteIsReadBackBesideAnAppender(t *testing.T) {
 	must(t, err)
 	defer appender.Close()
 	readBack(t, f, func() { appender.ReadAt(make([]byte, 1), 0); time.Sleep(3 * dropAfter) })
+}
+
+// The kernel drops the pages of a file by itself when that is opened for appending.
+func TestWriteIsReadBackWhileAppendersCome(t *testing.T) {
+	dir, _ := besideAReader(t)
+	f := openReadWrite(t, dir+"/f")
+	readBack(t, f, func() {
+		if appender, err := os.OpenFile(f.Name(), os.O_WRONLY|os.O_APPEND, 0); err == nil {
+			appender.Close()
+		}
+	})
 }
 
 // together calls each function again and again for a while, all at the same time.

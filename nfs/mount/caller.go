@@ -48,6 +48,12 @@ func beingKilled(pid uint32) bool {
 	return false
 }
 
+// isThreadOf reports whether a thread belongs to a process.
+func isThreadOf(process, thread uint32) bool {
+	_, err := os.Stat(fmt.Sprintf("/proc/%d/task/%d", process, thread))
+	return err == nil
+}
+
 // waitInClose is wait for a close, which may be part of the caller's exit. SIGKILL has no effect on a process by then.
 func waitInClose(cancel <-chan struct{}, h *fuse.InHeader) client.Caller {
 	pid, began := h.Pid, time.Now()

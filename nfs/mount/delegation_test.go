@@ -370,6 +370,7 @@ func TestAloneAndSuspended(t *testing.T) {
 	locked, err := os.Create(d + "/locked")
 	must(t, err)
 	defer locked.Close()
+	again := openReadWrite(t, locked.Name()) // the lock is that of the process
 	must(t, lock(locked, unix.F_WRLCK))
 	_, err = locked.WriteString("first")
 	must(t, err)
@@ -380,10 +381,13 @@ func TestAloneAndSuspended(t *testing.T) {
 	other := second()
 	must(t, os.WriteFile(other+"/locked", []byte("other"), 0o644))
 	must(t, unix.Kill(st.PID, unix.SIGCONT))
-	if _, err := locked.WriteAt([]byte("late"), 0); !errors.Is(err, syscall.EIO) {
-		t.Fatalf("a write under a lost lock: %v", err)
+	for i, f := range []*os.File{locked, again} {
+		if _, err := f.WriteAt([]byte("late"), 0); !errors.Is(err, syscall.EIO) {
+			t.Fatalf("a write to file %d under a lost lock: %v", i, err)
+		}
 	}
 	locked.Close()
+	again.Close()
 	if b, err := os.ReadFile(d + "/locked"); string(b) != "other" {
 		t.Errorf("the first host reads %q, %v", b, err)
 	}

@@ -48,7 +48,7 @@ type node struct {
 	setuid  bool       // its last known mode has setuidBits
 	last    *fuse.Attr // of what can be open without keeping its inode: a directory, pipe or socket
 
-	locks map[string]*handle // by owner: where it has set its last record lock
+	locks map[string]locker // by owner
 }
 
 // handle is one open(2) of a file or directory.

@@ -40,10 +40,10 @@ func (fs *fileSystem) take(fh uint64) *handle {
 		return h
 	}
 	if n := fs.nodes[h.ino]; n != nil {
-		if h.flags&fuse.FOPEN_DIRECT_IO == 0 {
-			if n.data.opens--; n.data.opens == 0 {
-				delete(fs.cached, h.ino)
-			}
+		if h.flags&fuse.FOPEN_DIRECT_IO != 0 {
+			n.data.dropped = true // see filling
+		} else if n.data.opens--; n.data.opens == 0 {
+			delete(fs.cached, h.ino)
 		}
 		if n.opens--; n.opens == 0 {
 			n.file = nil
@@ -124,16 +124,20 @@ func (fs *fileSystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) 
 	}
 	by := wait(cancel, &in.InHeader)
 	if in.ReadFlags&fuse.READ_LOCKOWNER != 0 {
-		by = h.as(by, in.LockOwner)
-	} else {
-		by = h.asAny(by)
-		fs.filling(in.Pid, h.ino, in.Offset, len(buf))
+		n, err := h.f.Read(h.as(by, in.LockOwner), in.Offset, buf)
+		fs.forget(h, in.Offset, n, false)
+		return n, status(err)
 	}
-	n, err := h.f.Read(by, in.Offset, buf)
+	asked := fs.changes.Load()
+	fs.filling(in.Pid, h, in.Offset, len(buf))
+	n, err := h.f.Read(h.asAny(by), in.Offset, buf)
 	if err != nil {
 		return 0, status(err)
 	}
-	fs.forget(h, in.Offset, n, in.ReadFlags&fuse.READ_LOCKOWNER == 0)
+	if n < len(buf) {
+		fs.endsAt(h.ino, in.Offset+uint64(n), asked)
+	}
+	fs.forget(h, in.Offset, len(buf), true) // the kernel fills the rest with zeros
 	return n, fuse.OK
 }
 
@@ -147,6 +151,7 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 		w = h.as(w, in.LockOwner)
 	} else {
 		w = h.asAny(w)
+		w.Owners = append(w.Owners, fs.lostBy(h, in.Pid)...)
 	}
 	if in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0 {
 		if err := fs.clearSetuid(w, h); err != nil {
@@ -218,7 +223,7 @@ func (fs *fileSystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Statu
 	if h == nil || h.f == nil {
 		return fuse.OK
 	}
-	fs.noteLock(h, recordOwner(in.LockOwner), nil)
+	fs.noteLock(h, recordOwner(in.LockOwner), locker{})
 	by := h.as(waitInClose(cancel, &in.InHeader), in.LockOwner)
 	if h.reads {
 		by.Opener = client.Bystander
@@ -226,20 +231,37 @@ func (fs *fileSystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Statu
 	return status(h.f.Release(by, recordOwner(in.LockOwner)))
 }
 
-// noteLock remembers through which open file an owner sets record locks; nil: it has none any more.
-func (fs *fileSystem) noteLock(h *handle, owner string, by *handle) {
+// locker is who has set the last record lock of an owner.
+type locker struct {
+	file    *handle
+	process uint32
+}
+
+// noteLock remembers who sets the record locks of an owner; the zero value: it has none any more.
+func (fs *fileSystem) noteLock(h *handle, owner string, by locker) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	n := fs.nodes[h.ino]
 	switch {
 	case n == nil:
-	case by == nil:
+	case by.file == nil:
 		delete(n.locks, owner)
 	case n.locks == nil:
-		n.locks = map[string]*handle{owner: by}
+		n.locks = map[string]locker{owner: by}
 	default:
 		n.locks[owner] = by
 	}
+}
+
+// lostBy returns the owners whose locks of a file are lost, and were set by the process of a thread. A write through the
+// page cache names no owner, and its open file may be another one than that of the lock.
+func (fs *fileSystem) lostBy(h *handle, thread uint32) []string {
+	return slices.DeleteFunc(h.f.LostOwners(), func(owner string) bool {
+		fs.mu.Lock()
+		process := fs.nodes[h.ino].locks[owner].process
+		fs.mu.Unlock()
+		return !isThreadOf(process, thread)
+	})
 }
 
 // left returns the owners whose locks end with an open file. Flush has ended those of processes, so what is left are
@@ -249,7 +271,7 @@ func (fs *fileSystem) left(h *handle) (owners []string) {
 	defer fs.mu.Unlock()
 	if n := fs.nodes[h.ino]; n != nil {
 		for owner, by := range n.locks {
-			if by == h {
+			if by.file == h {
 				owners = append(owners, owner)
 				delete(n.locks, owner)
 			}
@@ -357,7 +379,7 @@ func (fs *fileSystem) setLock(cancel <-chan struct{}, in *fuse.LkIn, lock func(*
 		return status(h.f.Unlock(w, owner, r))
 	}
 	if in.LkFlags&fuse.LK_FLOCK == 0 {
-		fs.noteLock(h, owner, h)
+		fs.noteLock(h, owner, locker{h, in.Lk.Pid})
 	}
 	err := lock(h.f, w, owner, r)
 	if err == nil {

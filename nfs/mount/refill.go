@@ -4,6 +4,8 @@ import (
 	"math"
 	"os"
 	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
 // A page that is dropped while a write to it is on its way can be read again with the data from before that write. Here
@@ -55,11 +57,18 @@ func (fs *fileSystem) dropRange(ino uint64, d *cachedData, off, end uint64) {
 	d.fills = left
 }
 
-// filling is called before data is read for the page cache.
-func (fs *fileSystem) filling(thread uint32, ino, off uint64, n int) {
+// filling is called before data is read for the page cache. The kernel also drops pages by itself: when a file gets a direct
+// handle, or that is mapped.
+func (fs *fileSystem) filling(thread uint32, h *handle, off uint64, n int) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	if d := fs.cached[ino]; d != nil && (d.dropped || d.version.Open == 0) {
+	node := fs.nodes[h.ino]
+	if node == nil {
+		return
+	}
+	d := &node.data
+	d.directPages = d.directPages || h.flags&fuse.FOPEN_DIRECT_IO != 0
+	if d.opens > 0 && (d.dropped || d.version.Open == 0 || node.opens > d.opens) {
 		if d.fills = append(d.fills, filled{off, off + uint64(n), d.drops, thread}); len(d.fills) > maxFills {
 			d.fills = []filled{{0, math.MaxInt64, d.drops, 0}}
 		}

@@ -40,13 +40,25 @@ func (fs *fileSystem) resized(s *knownSize) {
 	s.changed = fs.changes.Add(1)
 }
 
+// current reports whether a size that was requested when fileSystem.changes was asked includes all changes of this host.
+func (s *knownSize) current(asked uint64) bool { return s.changing == 0 && s.changed <= asked }
+
+// endsAt is called before the reply to a read for the page cache that ends early. The kernel takes that for the file's size.
+func (fs *fileSystem) endsAt(ino, end, asked uint64) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	if n := fs.nodes[ino]; n != nil && n.size.current(asked) {
+		n.size.bytes = min(n.size.bytes, end)
+	}
+}
+
 // announce is called before a reply with attributes, which were requested when fileSystem.changes was asked. It never acts
 // on changes of this host: its programs may use the new bytes already.
 func (fs *fileSystem) announce(a *proto.Attr, asked uint64) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	n := fs.nodes[a.Fileid]
-	current := func() bool { return n != nil && n.size.changing == 0 && n.size.changed <= asked }
+	current := func() bool { return n != nil && n.size.current(asked) }
 	if current() && n.data.opens > 0 && a.Size > n.size.bytes && fs.c.Exclusive() == 0 {
 		old := n.size.bytes
 		n.data.due++
