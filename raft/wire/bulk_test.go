@@ -3,16 +3,16 @@ package wire_test
 import (
 	"bytes"
 	"crypto/rand"
-	"errors"
 	"io"
 	"net"
-	"os"
 	"testing"
 	"time"
 
 	"appliance/raft/pki"
 	"appliance/raft/wire"
 	"appliance/raft/wire/wiretest"
+
+	"golang.org/x/sys/unix"
 )
 
 // dialHandler returns a connection to a master that handles it with fn.
@@ -60,17 +60,30 @@ func TestWritesOfAllSizesArriveAtOnce(t *testing.T) {
 	}
 }
 
+// socketOf returns the descriptor below a connection.
+func socketOf(t *testing.T, conn net.Conn) int {
+	for fd := range 4096 {
+		name, _ := unix.Getsockname(fd)
+		if addr, ok := name.(*unix.SockaddrInet4); ok && addr.Port == conn.LocalAddr().(*net.TCPAddr).Port {
+			return fd
+		}
+	}
+	t.Fatal("no socket has the connection's port")
+	return -1
+}
+
 // A primary closes the connection to a frozen copy while it holds its lock. crypto/tls would wait 5 s to send its alert, and
 // then fail.
 func TestCloseDoesNotWaitForThePeer(t *testing.T) {
 	conn := dialHandler(t, wire.Copies, func(net.Conn, wire.Peer) { <-t.Context().Done() })
-	var err error
-	for err == nil { // with small writes, so that not even an alert fits
-		conn.SetWriteDeadline(time.Now().Add(500 * time.Millisecond))
-		_, err = conn.Write(make([]byte, 1))
-	}
-	if !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Fatalf("writes that nobody reads: %v", err)
+	fd, data := socketOf(t, conn), make([]byte, 64<<10)
+	for full := false; !full; time.Sleep(300 * time.Millisecond) { // below TLS, which is too slow for that on a busy machine
+		full = true
+		for _, err := unix.Write(fd, data); err != unix.EAGAIN; _, err = unix.Write(fd, data) {
+			if full = false; err != nil {
+				t.Fatalf("writes that nobody reads: %v", err)
+			}
+		}
 	}
 	if err := conn.Close(); err != nil {
 		t.Error(err)
