@@ -376,8 +376,7 @@ func (n *Node) openAgent(ctx context.Context) error {
 	if _, err := os.Stat(n.cfg.Dir("agent")); err != nil && !n.cfg.RunsApps() { // a master that ran apps moves them away
 		return nil
 	}
-	rt, why, err := backend.Choose(ctx, n.cfg.Runtime, backend.Config{Node: n.cfg.ID, Data: n.cfg.Data, Run: n.cfg.Run,
-		Record: filepath.Join(n.cfg.Dir("agent"), "runtime"), Log: n.log})
+	rt, why, err := backend.Choose(ctx, n.cfg.Runtime, backend.Config{Node: n.cfg.ID, Data: n.cfg.Data, Run: n.cfg.Run, Log: n.log})
 	if err != nil {
 		return err
 	}

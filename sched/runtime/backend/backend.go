@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"appliance/raft/durable"
@@ -23,12 +22,9 @@ import (
 
 // Config is what the engines need.
 type Config struct {
-	Node string // the node's id: names cgroups, and separates nodes that share an engine
-	Data string // on disk, such as /var/lib/appliance
-	Run  string // on tmpfs, such as /run/appliance: at most 36 bytes
-	// Record is the file with the name of the node's engine, in a directory that exists only
-	// if an engine was opened before. Empty: the engine is chosen each time.
-	Record  string
+	Node    string // the node's id: names cgroups, and separates nodes that share an engine
+	Data    string // on disk, such as /var/lib/appliance
+	Run     string // on tmpfs, such as /run/appliance: at most 36 bytes
 	Network network.Config
 	// DockerHost and ContainerdAddress replace the default sockets.
 	DockerHost        string
@@ -41,34 +37,20 @@ type Config struct {
 const defaultContainerd = "/run/containerd/containerd.sock"
 
 // Choose opens the engine named by flag ("docker", "containerd", "embedded").
-// For "" and "auto" it opens the one that the node has used before; the first
-// time a Docker engine that answers, else the embedded one. The second result
-// is the reason, for the log.
+// For "" and "auto" it opens the one that the node has used since the machine started, else
+// a Docker engine that answers, else the embedded one. The second result is the reason, for the log.
 func Choose(ctx context.Context, flag string, cfg Config) (rt runtime.Runtime, why string, err error) {
-	if cfg.Record == "" {
-		return runtime.Choose(ctx, flag, candidates(cfg))
-	}
-	raw, err := os.ReadFile(cfg.Record)
-	if err != nil && !os.IsNotExist(err) {
-		return nil, "", err
-	}
-	recorded, kept := strings.TrimSpace(string(raw)), ""
-	if flag == "" || flag == "auto" {
-		if kept = recorded; kept == "" {
-			kept = usedBefore(ctx, cfg)
-		}
-	}
-	if kept == "" {
-		rt, why, err = runtime.Choose(ctx, flag, candidates(cfg))
-	} else {
+	if kept := usedBefore(ctx, cfg); kept != "" && (flag == "" || flag == "auto") {
 		rt, err = reopen(ctx, kept, cfg)
 		why = "this node has used it before"
+	} else {
+		rt, why, err = runtime.Choose(ctx, flag, candidates(cfg))
 	}
-	if err != nil || rt.Name() == recorded {
-		return rt, why, err
+	if err != nil {
+		return nil, "", err
 	}
-	if err = os.MkdirAll(filepath.Dir(cfg.Record), 0o700); err == nil {
-		err = durable.Write(cfg.Record, []byte(rt.Name()+"\n"))
+	if err = os.MkdirAll(cfg.Run, 0o700); err == nil {
+		err = durable.Write(cfg.record(), []byte(rt.Name()))
 	}
 	if err != nil {
 		return nil, "", errors.Join(fmt.Errorf("record the container engine: %w", err), rt.Close())
@@ -76,39 +58,33 @@ func Choose(ctx context.Context, flag string, cfg Config) (rt runtime.Runtime, w
 	return rt, why, nil
 }
 
-// engineWait is how long the node's engine is waited for: at boot it may start later than the node.
+// record is the file with the name of the node's engine. A restart of the machine ends it, and all containers.
+func (c Config) record() string { return filepath.Join(c.Run, "runtime-"+c.Node) }
+
+// engineWait is how long the node's engine is waited for: it may be restarting, too.
 const engineWait = 30 * time.Second
 
 // reopen opens the engine that may have containers of this node. Another one would start
 // their tasks a second time.
 func reopen(ctx context.Context, name string, cfg Config) (runtime.Runtime, error) {
-	all := candidates(cfg)
-	i := slices.IndexFunc(all, func(c runtime.Candidate) bool { return c.Name == name })
-	if i < 0 {
-		return nil, fmt.Errorf("%s names the unknown runtime %q; write docker, embedded or containerd into it", cfg.Record, name)
-	}
 	for end := time.Now().Add(engineWait); ; {
-		_, err := all[i].Probe(ctx)
+		rt, _, err := runtime.Choose(ctx, name, candidates(cfg))
 		if err == nil {
-			return all[i].Open(ctx)
+			return rt, nil
 		}
 		if time.Now().After(end) || sleep.For(ctx, time.Second) != nil {
-			return nil, &runtime.Error{Kind: runtime.ErrUnavailable, What: "runtime " + name + ", which this node has used before", Why: err,
-				Do: "start it; if it is gone for good and none of its containers runs, change to the embedded engine: echo embedded > " + cfg.Record}
+			return nil, &runtime.Error{Kind: runtime.ErrUnavailable, What: "runtime " + name + ", which may run containers of this node", Why: err,
+				Do: "start it; if it is gone for good, restart the machine, or make sure that none of them runs and delete " + cfg.record()}
 		}
 	}
 }
 
-// usedBefore returns the engine of a node whose previous release has recorded none;
-// "" if it is free to choose.
+// usedBefore returns the engine that may run containers of this node; "" if there is none.
 func usedBefore(ctx context.Context, cfg Config) string {
-	if _, err := os.Stat(filepath.Dir(cfg.Record)); err != nil {
-		return ""
+	if name, err := os.ReadFile(cfg.record()); err == nil {
+		return string(name)
 	}
-	if _, err := os.Stat(cfg.embedded().Root); os.IsNotExist(err) {
-		return "docker" // the embedded engine was never opened
-	}
-	if containerd.HasContainers(cfg.embedded()) && !runsInDocker(ctx, cfg) {
+	if containerd.HasContainers(cfg.embedded()) && !runsInDocker(ctx, cfg) { // previous releases leave no record
 		return "embedded"
 	}
 	return ""

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -13,12 +12,6 @@ import (
 	"appliance/sched/runtime"
 	"appliance/sched/runtime/runtimetest"
 )
-
-func recording(t *testing.T) Config {
-	cfg := config(t)
-	cfg.Record = filepath.Join(cfg.Data, "agent", "runtime")
-	return cfg
-}
 
 // choose opens an engine, which must be want, and closes it after use.
 func choose(t *testing.T, flag string, cfg Config, want string, use ...func(runtime.Runtime) error) {
@@ -39,7 +32,7 @@ func choose(t *testing.T, flag string, cfg Config, want string, use ...func(runt
 }
 
 func TestEngineIsKept(t *testing.T) {
-	cfg := recording(t)
+	cfg := config(t)
 	choose(t, "", cfg, "embedded")
 	cfg.DockerHost = runtimetest.Dockerd(t)
 	choose(t, "", cfg, "embedded")
@@ -47,49 +40,41 @@ func TestEngineIsKept(t *testing.T) {
 	choose(t, "auto", cfg, "docker")
 }
 
+// Containers of Docker may outlive it, but not the machine.
 func TestDockerThatIsGoneIsNotReplaced(t *testing.T) {
-	for name, recorded := range map[string]bool{"recorded": true, "of a previous release": false} {
-		t.Run(name, func(t *testing.T) {
-			cfg := recording(t)
-			err := os.Mkdir(filepath.Dir(cfg.Record), 0o700)
-			if recorded {
-				err = errors.Join(err, os.WriteFile(cfg.Record, []byte("docker\n"), 0o600))
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			synctest.Test(t, func(t *testing.T) {
-				var rt runtime.Runtime
-				if rt, _, err = Choose(t.Context(), "", cfg); err == nil {
-					rt.Close()
-				}
-			})
-			if !errors.Is(err, runtime.ErrUnavailable) || !strings.Contains(err.Error(), "echo embedded > "+cfg.Record) {
-				t.Fatal(err)
-			}
-			if err := os.WriteFile(cfg.Record, []byte("embedded\n"), 0o600); err != nil {
-				t.Fatal(err)
-			}
-			choose(t, "", cfg, "embedded")
-		})
+	cfg := config(t)
+	err := errors.Join(os.MkdirAll(cfg.Run, 0o700), os.WriteFile(cfg.record(), []byte("docker"), 0o600))
+	if err != nil {
+		t.Fatal(err)
 	}
+	synctest.Test(t, func(t *testing.T) {
+		var rt runtime.Runtime
+		if rt, _, err = Choose(t.Context(), "", cfg); err == nil {
+			rt.Close()
+		}
+	})
+	if !errors.Is(err, runtime.ErrUnavailable) || !strings.Contains(err.Error(), "delete "+cfg.record()) {
+		t.Fatal(err)
+	}
+	if err := os.Remove(cfg.record()); err != nil {
+		t.Fatal(err)
+	}
+	choose(t, "", cfg, "embedded")
 }
 
 func TestNodeWithoutRecordKeepsTheEngineOfItsContainers(t *testing.T) {
-	cfg := recording(t)
+	cfg := config(t)
 	cfg.DockerHost = runtimetest.Dockerd(t)
-	previous := cfg
-	previous.Record = ""
 	archive := runtimetest.DockerArchive(t, runtimetest.Image(t), runtimetest.ImageRef)
 	ctx := context.Background()
 	for _, engine := range []string{"embedded", "docker"} { // then both have one
-		choose(t, engine, previous, engine, func(rt runtime.Runtime) error {
+		choose(t, engine, cfg, engine, func(rt runtime.Runtime) error {
 			_, err := rt.Import(ctx, bytes.NewReader(archive))
 			spec := runtime.ContainerSpec{ID: "web", Image: runtimetest.ImageRef, Args: []string{"run"}, Network: runtime.NetworkBridge}
 			return errors.Join(err, rt.Create(ctx, spec), rt.Start(ctx, "web"))
 		})
-		defer choose(t, engine, previous, engine, func(rt runtime.Runtime) error { return rt.Remove(ctx, "web") })
-		if err := errors.Join(os.RemoveAll(cfg.Record), os.MkdirAll(filepath.Dir(cfg.Record), 0o700)); err != nil {
+		defer choose(t, engine, cfg, engine, func(rt runtime.Runtime) error { return rt.Remove(ctx, "web") })
+		if err := os.Remove(cfg.record()); err != nil {
 			t.Fatal(err)
 		}
 		choose(t, "", cfg, engine)
