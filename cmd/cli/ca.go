@@ -27,7 +27,9 @@ would no longer be accepted. With --accept-risk=`+api.RiskLeaveNodes+` it does n
 wait, and they have to join again.
 
 Existing join tokens contain the old CA: they work until the rotation is done and
-are then removed. Create new ones: appliance token rotate --role agent`), a.abortCmd(model.RingCA))
+are then removed. Create new ones: appliance token rotate --role agent
+API tokens contain it, too: afterwards clients refuse HTTPS with them. Create new ones
+with appliance token create --name NAME.`), a.abortCmd(model.RingCA))
 	return cmd
 }
 
