@@ -49,13 +49,14 @@ func TestTaskSurvivesARestartOfTheEngine(t *testing.T) {
 }
 
 func TestContainerIsRemovedWhenTheEngineIsBack(t *testing.T) {
-	for name, volumes := range map[string][]model.VolumeMount{"replaced meanwhile": nil, "not replaced beside its volume": {notes}} {
+	for name, volumes := range map[string][]model.VolumeMount{"replaced meanwhile": nil, "not replaced beside its volume": {notes},
+		"replaced if it only reads": {{Name: "notes", Path: "/data", ReadOnly: true}}} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				b := withoutEngine(t, volumes...)
 				time.Sleep(5 * time.Minute)
 				task := b.task("web.1")
-				if task.Ready(false) || task.Live() != (volumes != nil) || !strings.Contains(task.Status.Message, "EOF") {
+				if task.Ready(false) || task.Live() != strings.HasPrefix(name, "not") || !strings.Contains(task.Status.Message, "EOF") {
 					t.Errorf("%+v", task.Status)
 				}
 				b.engineFails(nil)
@@ -77,23 +78,38 @@ func TestNextAgentContinuesATaskThatCouldNotBeRemoved(t *testing.T) {
 	})
 }
 
+// If the container cannot be removed, the replacement waits only while the program may run.
 func TestTaskWithAVolumeEndsOnlyWithItsContainer(t *testing.T) {
-	for want, startErr := range map[model.TaskState]error{model.TaskKilled: nil, model.TaskFailed: runtime.ErrCommand} {
-		synctest.Test(t, func(t *testing.T) {
-			b := newBench(t)
-			b.engine.Fail("Start", startErr)
-			b.engine.Fail("Remove", runtime.ErrUnavailable)
-			b.start()
-			b.app(model.AppSpec{Image: "web:1", Volumes: []model.VolumeMount{notes}})
-			b.place("web.1")
-			time.Sleep(time.Minute)
-			b.do(&command.StopTasks{Tasks: []string{"web.1"}, Why: "scaled down"})
-			time.Sleep(5 * time.Minute)
-			if task := b.task("web.1"); !task.Live() {
-				t.Errorf("%s beside its container", task.Status.State)
-			}
-			b.engine.Fail("Remove", nil)
-			b.state("web.1", want)
+	for _, tt := range []struct {
+		name    string
+		failing []string // besides Remove
+		waits   bool
+		want    model.TaskState
+	}{
+		{"it has stopped", nil, false, model.TaskKilled},
+		{"only a look shows that it has stopped", []string{"Wait"}, false, model.TaskKilled},
+		{"it was never created", []string{"Create"}, false, model.TaskFailed},
+		{"the engine has never answered", []string{"Inspect"}, false, model.TaskFailed},
+		{"it may have started", []string{"Start"}, true, model.TaskFailed},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newBench(t)
+				for _, op := range append(tt.failing, "Remove") {
+					b.engine.Fail(op, runtime.ErrUnavailable)
+				}
+				b.start()
+				b.app(model.AppSpec{Image: "web:1", Volumes: []model.VolumeMount{notes}})
+				b.place("web.1")
+				time.Sleep(time.Minute)
+				b.do(&command.StopTasks{Tasks: []string{"web.1"}, Why: "scaled down"})
+				time.Sleep(5 * time.Minute)
+				if task := b.task("web.1"); task.Live() != tt.waits {
+					t.Errorf("it is %s", task.Status.State)
+				}
+				b.engine.Fail("Remove", nil)
+				b.state("web.1", tt.want)
+			})
 		})
 	}
 }

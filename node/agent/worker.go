@@ -109,7 +109,7 @@ func (w *worker) run(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
 	}
-	w.discard(ctx, func() { w.end(exit, err) })
+	w.discard(ctx, err != nil, func() { w.end(exit, err) })
 }
 
 // startTries is how often a start is tried if the cause may be temporary, such
@@ -122,6 +122,7 @@ const (
 // start prepares and starts the task; it returns false if the worker has
 // nothing more to do.
 func (w *worker) start(ctx context.Context) bool {
+	mayRun := w.status.State == model.TaskStarting // by the previous agent
 	w.set(func(st *model.TaskStatus) { st.State = model.TaskStarting })
 	starting, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -135,7 +136,9 @@ func (w *worker) start(ctx context.Context) bool {
 	started := w.a.starts.enter(starting)
 	var err error
 	for try := range startTries {
-		if err = w.eng.start(starting); err == nil || starting.Err() != nil || !temporary(err) {
+		err = w.eng.start(starting)
+		mayRun = mayRun || err == nil || errors.As(err, new(startError))
+		if err == nil || starting.Err() != nil || !temporary(err) {
 			break
 		}
 		if try == 0 {
@@ -152,10 +155,10 @@ func (w *worker) start(ctx context.Context) bool {
 	case ctx.Err() != nil:
 		return false
 	case starting.Err() != nil:
-		w.discard(ctx, func() { w.finish(model.TaskKilled, w.stopWhy, nil) })
+		w.discard(ctx, mayRun, func() { w.finish(model.TaskKilled, w.stopWhy, nil) })
 		return false
 	case err != nil:
-		w.discard(ctx, func() { w.finish(failureState(err), message(err), nil) })
+		w.discard(ctx, mayRun, func() { w.finish(failureState(err), message(err), nil) })
 		return false
 	}
 	w.set(func(st *model.TaskStatus) {
@@ -200,34 +203,45 @@ const (
 	enginePause   = time.Second // between attempts
 )
 
-// discard removes the container and calls end, which reports the task's end. It
-// retries until ctx ends. Meanwhile the container may still run, so a task with
-// volumes does not end: its replacement would be a second writer.
-func (w *worker) discard(ctx context.Context, end func()) {
-	remove := func() error {
-		ctx, cancel := context.WithTimeout(ctx, engineTimeout)
-		defer cancel()
-		return w.eng.remove(ctx)
-	}
-	err := remove()
-	if err == nil || len(w.spec.Volumes) == 0 {
+// discard removes the container and calls end, which reports the task's end. For one that may still run it
+// retries until ctx ends. If that can write to volumes, its task does not end before: the replacement would be a second writer.
+func (w *worker) discard(ctx context.Context, mayRun bool, end func()) {
+	err := w.remove(ctx)
+	switch {
+	case err == nil:
 		end()
-		end = func() {}
-	} else if ctx.Err() == nil {
+	case !mayRun:
+		w.log.Warn("cannot remove container; the next start of the agent will try again", "err", err)
+		end()
+	case !slices.ContainsFunc(w.spec.Volumes, func(m model.VolumeMount) bool { return !m.ReadOnly }):
+		end()
+		w.removeLater(ctx, err)
+	case ctx.Err() == nil:
 		w.set(func(st *model.TaskStatus) {
 			st.Healthy, st.Reason = new(false), ""
 			st.Message = "it is not replaced until its container is removed, which may still write to its volumes: " + message(err)
 		})
-	}
-	if err != nil {
-		w.log.Warn("cannot remove container; retrying", "err", err)
-	}
-	for ; err != nil; err = remove() {
-		if sleep.For(ctx, enginePause) != nil {
-			return // the next agent continues
+		if w.removeLater(ctx, err) {
+			end()
 		}
 	}
-	end()
+}
+
+func (w *worker) remove(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, engineTimeout)
+	defer cancel()
+	return w.eng.remove(ctx)
+}
+
+// removeLater repeats remove after its error. It returns false if ctx ends first; then the next agent continues.
+func (w *worker) removeLater(ctx context.Context, err error) bool {
+	w.log.Warn("cannot remove container; retrying", "err", err)
+	for sleep.For(ctx, enginePause) == nil {
+		if w.remove(ctx) == nil {
+			return true
+		}
+	}
+	return false
 }
 
 // supervise runs the health checks until the task has ended, by itself or
@@ -512,8 +526,16 @@ func (c *container) start(ctx context.Context) error {
 	if spec.Network == runtime.NetworkHost && c.cfg.Filtered != nil {
 		c.cfg.Filtered(ctx)
 	}
-	return c.cfg.Runtime.Start(ctx, spec.ID)
+	if err := c.cfg.Runtime.Start(ctx, spec.ID); err != nil {
+		return startError{err}
+	}
+	return nil
 }
+
+// startError is that of the last step of a start, after which the program may run nevertheless.
+type startError struct{ error }
+
+func (e startError) Unwrap() error { return e.error }
 
 // mesosSandbox is the sandbox directory inside a framework task's container.
 const mesosSandbox = "/mnt/mesos/sandbox"
@@ -546,7 +568,11 @@ func (c *container) wait(ctx context.Context) (runtime.Exit, error) {
 		if err == nil || errors.Is(err, runtime.ErrNotFound) || left <= 0 || sleep.For(ctx, enginePause) != nil {
 			return exit, err
 		}
-		if st, err := c.cfg.Runtime.Inspect(ctx, c.id()); err == nil && st.State == runtime.StateRunning {
+		switch st, err := c.cfg.Runtime.Inspect(ctx, c.id()); {
+		case err != nil:
+		case st.State == runtime.StateExited:
+			return st.Exit, nil
+		case st.State == runtime.StateRunning:
 			left = engineTimeout
 		}
 	}
