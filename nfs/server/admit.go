@@ -52,7 +52,7 @@ func (x *export) admit(nc net.Conn, peer string) (*conn, error) {
 	return c, nil
 }
 
-// Readmit calls which for the node of each connection. If it selects one, others are fenced as for a new connection.
+// Readmit calls which for the node of each connection, unless there is nobody else. If it selects one, others are fenced as for a new connection.
 func (s *Server) Readmit(volume string, which func(node string) bool) error {
 	x, err := s.export(volume)
 	if err != nil {
@@ -61,8 +61,11 @@ func (s *Server) Readmit(volume string, which func(node string) bool) error {
 	x.admission.Lock()
 	defer x.admission.Unlock()
 	x.mu.Lock()
-	conns := slices.Collect(maps.Keys(x.conns))
+	conns, owners := slices.Collect(maps.Keys(x.conns)), len(x.owners)
 	x.mu.Unlock()
+	if len(conns) < 2 && owners < 2 { // as for most volumes
+		return nil
+	}
 	for _, c := range conns {
 		if which(c.peer) {
 			err = errors.Join(err, x.fenceFor(c.peer))
