@@ -248,7 +248,7 @@ func (r *reader) stateFile(ctx context.Context, limit uint64) ([]byte, error) {
 	}
 	if uint64(f.Size) > limit {
 		return nil, model.Errorf(model.CodeInvalid, "the state of this backup cannot be restored").Because("it has more than %d MiB", limit>>20).
-			Try("name an earlier backup, or restore single volumes with --volume NAME")
+			Try("name an earlier backup; up to %d MiB, --volume NAME restores single volumes", maxStateRead>>20)
 	}
 	return io.ReadAll(r.repo.Read(ctx, f))
 }

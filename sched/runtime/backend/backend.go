@@ -40,7 +40,11 @@ const defaultContainerd = "/run/containerd/containerd.sock"
 // For "" and "auto" it opens the one that the node has used since the machine started, else
 // a Docker engine that answers, else the embedded one. The second result is the reason, for the log.
 func Choose(ctx context.Context, flag string, cfg Config) (rt runtime.Runtime, why string, err error) {
-	if kept := usedBefore(ctx, cfg); kept != "" && (flag == "" || flag == "auto") {
+	kept := ""
+	if flag == "" || flag == "auto" {
+		kept = usedBefore(ctx, cfg)
+	}
+	if kept != "" {
 		rt, err = reopen(ctx, kept, cfg)
 		why = "this node has used it before"
 	} else {
@@ -73,10 +77,18 @@ func reopen(ctx context.Context, name string, cfg Config) (runtime.Runtime, erro
 			return rt, nil
 		}
 		if time.Now().After(end) || sleep.For(ctx, time.Second) != nil {
-			return nil, &runtime.Error{Kind: runtime.ErrUnavailable, What: "runtime " + name + ", which may run containers of this node", Why: err,
+			return nil, &runtime.Error{Kind: runtime.ErrUnavailable, What: "runtime " + name + ", which may run containers of this node", Why: cause(err),
 				Do: "start it; if it is gone for good, restart the machine, or make sure that none of them runs and delete " + cfg.record()}
 		}
 	}
+}
+
+// cause returns why an engine is not available, without the words about its choice.
+func cause(err error) error {
+	if e, ok := errors.AsType[*runtime.Error](err); ok && e.Why != nil {
+		return e.Why
+	}
+	return err
 }
 
 // usedBefore returns the engine that may run containers of this node; "" if there is none.
