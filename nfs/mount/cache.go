@@ -35,10 +35,18 @@ type cachedData struct {
 	due      int               // ranges that forget or announce have yet to drop
 	drops    uint64            // calls of dropRange until now
 	outdated bool              // see outdate
-	// directPages says that a direct handle has filled pages since the last lock, for a map or for sendfile(2).
-	directPages bool
+	direct   directPages
 	refill
 }
+
+// directPages are those that direct handles have filled since the last drop at a lock, for maps or for sendfile(2).
+type directPages struct {
+	exist  bool
+	period uint64 // client.Exclusive when the first one was filled
+}
+
+// stale reports whether another host may have changed their data, given the present client.Exclusive.
+func (p directPages) stale(period uint64) bool { return p.exist && (period == 0 || period != p.period) }
 
 // current reports whether the data of an open file needs no drop.
 func (d *cachedData) current(now proto.DataVersion) bool {
@@ -206,10 +214,10 @@ func (fs *fileSystem) outdate(ino uint64) {
 
 // locked is called when a lock was acquired: what other clients wrote before must be visible now, in any file.
 func (fs *fileSystem) locked(by client.Caller, h *handle) {
-	if fs.c.Exclusive() != 0 && !fs.following.Load() {
-		return
+	shared := fs.c.Exclusive() == 0 || fs.following.Load()
+	if shared {
+		fs.refresh(by)
 	}
-	fs.refresh(by)
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	n := fs.nodes[h.ino]
@@ -217,8 +225,8 @@ func (fs *fileSystem) locked(by client.Caller, h *handle) {
 		return
 	}
 	// A cached file may also have pages without a request, as after a truncation.
-	if d := &n.data; d.opens > 0 && d.version.Open == 0 || d.opens == 0 && (d.directPages || d.dropping > 0) {
-		d.directPages = false
+	if d := &n.data; shared && d.opens > 0 && d.version.Open == 0 || d.opens == 0 && (d.direct.stale(fs.c.Exclusive()) || d.dropping > 0) {
+		d.direct = directPages{}
 		d.dropping++
 		fs.drop(h.ino, d)
 	}

@@ -114,6 +114,10 @@ func TestLockDropsThePagesOfADirectFile(t *testing.T) {
 	defer unix.Munmap(m)
 	for value := range byte(3) {
 		_, err := there.WriteAt([]byte{value}, 0)
+		if value == 2 { // the first host has the volume for itself by the next lock
+			must(t, errors.Join(there.Close(), Unmount(t.Context(), v.spec(2).StateDir, b)))
+			v.alone(1)
+		}
 		must(t, errors.Join(err, lock(here, unix.F_RDLCK)))
 		_, mapped := out.Write(m) // in a system call, since a thread that waits for a page stops Go's collector
 		_, sent := unix.Sendfile(int(out.Fd()), int(here.Fd()), new(int64), 1)

@@ -67,7 +67,9 @@ func (fs *fileSystem) filling(thread uint32, h *handle, off uint64, n int) {
 		return
 	}
 	d := &node.data
-	d.directPages = d.directPages || h.flags&fuse.FOPEN_DIRECT_IO != 0
+	if h.flags&fuse.FOPEN_DIRECT_IO != 0 && !d.direct.exist {
+		d.direct = directPages{true, fs.c.Exclusive()}
+	}
 	if d.opens > 0 && (d.dropped || d.version.Open == 0 || node.opens > d.opens) {
 		if d.fills = append(d.fills, filled{off, off + uint64(n), d.drops, thread}); len(d.fills) > maxFills {
 			d.fills = []filled{{0, math.MaxInt64, d.drops, 0}}

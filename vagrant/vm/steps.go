@@ -32,6 +32,7 @@ func (t *test) kernelClient(ctx context.Context, g *guest) error {
 func (t *test) fuseClient(ctx context.Context, g *guest) error {
 	const some = "TestPOSIX|TestAnyNameIsUsable|TestCallsWithoutARequestOfTheirOwn|TestKillWhileServerAway|TestSignalsEndAWriterWhileServerAway|" +
 		"TestFollowingWhatAnotherHostAppends|TestEndOfAFileUnderALock|TestAnotherHostCutsWhatWasWritten|TestWritesToAFileThatAnotherHostExtends|Test.*Privileges|" +
+		"TestAnotherHostRewritesWhatIsRead|TestLockDropsThePagesOfADirectFile|TestWriteIsReadBackWhileAppendersCome|TestRemovedWhileOpen|" +
 		"TestDataIsCachedWhileNoOtherHostWrites|TestCachedDataFollowsAnUnexpectedWrite|TestWriteIsReadBackWhileItsPageIsDroppedAndRead"
 	out, err := g.run(ctx, "cd /tmp && CI=true /vagrant/bin/mount.test -test.v -test.timeout 10m -test.parallel 1 -test.run '^("+some+")$'")
 	if err != nil {
