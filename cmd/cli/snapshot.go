@@ -267,7 +267,7 @@ func printNotRestored(p *ui.Printer, vip string, tokens int) {
 		p.Line("this cluster has no virtual address; if the other one is off, take its: appliance set --vip %s", vip)
 	}
 	if tokens > 0 {
-		p.Line("restored API tokens name the other cluster's CA, so clients refuse HTTPS with them: replace them (appliance token --help)")
+		p.Line("restored API tokens name the other cluster's CA, so clients refuse HTTPS with them; make new ones: appliance token create --name NAME")
 	}
 }
 
