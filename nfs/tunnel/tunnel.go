@@ -35,6 +35,18 @@ type Tunnel struct {
 	// ctx is done.
 	Local func(ctx context.Context, c net.Conn, volume string)
 	Log   *slog.Logger
+
+	conns sync.Map // net.Conn -> its volume
+}
+
+// Disconnect closes the connections of a volume, so that their clients connect again. Requests that these send after the
+// call go through a connection that the server admits after it. It may be called at any time.
+func (t *Tunnel) Disconnect(volume string) {
+	for c, of := range t.conns.Range {
+		if of == volume {
+			c.(net.Conn).Close()
+		}
+	}
 }
 
 // Serve forwards connections that start with a hello line, such as those of FUSE clients, until ctx
@@ -46,12 +58,16 @@ func (t *Tunnel) Serve(ctx context.Context, l net.Listener) error {
 		if err != nil {
 			return
 		}
+		c = rpc.Adopt(c)
+		defer c.Close()
 		c.SetDeadline(time.Time{})
+		t.conns.Store(c, volume)
+		defer t.conns.Delete(c)
 		switch up, err := t.dial(ctx, volume); { // other errors get no refusal: the client retries
 		case errors.Is(err, ErrLocal):
 			t.Local(ctx, c, volume)
 		case err == nil:
-			splice(ctx, rpc.Adopt(c), up) // includes the server's reply to the hello line
+			splice(ctx, c, up) // includes the server's reply to the hello line
 		}
 	})
 }

@@ -62,13 +62,23 @@ func claims(snap *state.Snapshot, identity, node string) (out []model.Claim) {
 	return out
 }
 
+// needsSync reports whether a node is admitted only with the newest state, because the volume's next writer may just have
+// been placed there.
+func (v *Service) needsSync(peer, identity string) bool {
+	writer := false
+	for _, c := range claims(v.Store.Snapshot(), identity, peer) {
+		if c.OneWriter {
+			return !v.current.Load()
+		}
+		writer = writer || !c.ReadOnly && !c.Job
+	}
+	return !writer
+}
+
 // authorize admits a node to a volume that is served here if the node belongs
-// to the volume's environment and has a task that mounts the volume. If the
-// local state has no such task it waits for the newest one: the task may just
-// have been placed.
+// to the volume's environment and has a task that mounts the volume.
 func (v *Service) authorize(peer, identity string) error {
-	uses, onlyWriter := claimed(v.Store.Snapshot(), identity, peer)
-	if (!uses || onlyWriter && !v.current.Load()) && !v.sync(context.Background()) {
+	if v.needsSync(peer, identity) && !v.sync(context.Background()) {
 		return errors.New("this master cannot get the newest state to check access to the volume: try again in a moment")
 	}
 	snap := v.Store.Snapshot()
@@ -86,8 +96,8 @@ func (v *Service) authorize(peer, identity string) error {
 }
 
 // watchWriters has previous writers fenced when the next one is placed on a node that is connected already, until ctx
-// ends: the task gets the mount that is there, so nothing is admitted. That is done once for each task, because a fence
-// also ends mounts that are only between two tasks.
+// ends. Nodes of older releases do not connect again for it, and one with a writer of another app may be admitted with an
+// old state. That is done once for each task, because a fence also ends mounts that are only between two tasks.
 func (w *worker) watchWriters(ctx context.Context) {
 	var known []string // task ids
 	for ctx.Err() == nil {

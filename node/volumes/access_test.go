@@ -4,13 +4,17 @@ import (
 	"context"
 	"errors"
 	"net"
+	"os"
 	"testing"
 
 	"appliance/nfs/client"
+	"appliance/nfs/mount"
 	"appliance/nfs/rpc"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
+	"appliance/raft/needs"
+	"appliance/raft/state"
 )
 
 // The next writer is placed on a node that has the volume mounted for a reader, so no connection is admitted.
@@ -26,16 +30,7 @@ func TestWriterOnAConnectedNodeFencesThePreviousOne(t *testing.T) {
 	c.Deploy(model.AppSpec{ID: "/test/dump", Instances: 1, Volumes: []model.VolumeMount{{Name: "data", Path: "/data", ReadOnly: true}}})
 	c.Run("db.1", "/test/db", "ms1")
 	c.Run("dump.1", "/test/dump", "ms2")
-	connect := func(node string) (access func() error) {
-		nfs := client.New(client.Config{Owner: node + "/data", Dial: func(context.Context) (net.Conn, error) {
-			near, far := net.Pipe()
-			go m.server.Serve(t.Context(), far, node)
-			return near, errors.Join(rpc.WriteHello(near, "data@1"), rpc.ReadHelloReply(near))
-		}})
-		t.Cleanup(nfs.Close)
-		return func() error { _, err := nfs.Getattr(client.Caller{C: t.Context().Done()}, nil); return err }
-	}
-	previous, next := connect("id-ms1"), connect("id-ms2")
+	previous, next := connect(t, m, "id-ms1"), connect(t, m, "id-ms2")
 	if err := errors.Join(previous(), next()); err != nil {
 		t.Fatal(err)
 	}
@@ -49,4 +44,77 @@ func TestWriterOnAConnectedNodeFencesThePreviousOne(t *testing.T) {
 	if err := next(); err != nil {
 		t.Error("the next writer:", err)
 	}
+}
+
+// The same with a real mount, while the state of the primary lacks the next writer, unless it is the same node.
+func TestPreviousWriterIsFencedBeforeTheNextHasAccess(t *testing.T) {
+	needs.Root(t)
+	needs.Device(t, "/dev/fuse")
+	reader := model.AppSpec{ID: "/test/other", Instances: 1, Volumes: []model.VolumeMount{{Name: "data", Path: "/data", ReadOnly: true}}}
+	job := model.AppSpec{ID: "/test/other", Instances: 1, Once: true, Explicit: true, Volumes: []model.VolumeMount{{Name: "data", Path: "/data", Shared: true}}}
+	for name, next := range map[string]struct {
+		node  string
+		other model.AppSpec
+	}{"beside a reader": {"mm2", reader}, "beside a job": {"mm2", job}, "on the primary": {"mm1", reader}} {
+		t.Run(name, func(t *testing.T) {
+			behind, ahead := commandtest.New(), commandtest.New()
+			all := masters(t, behind, "mm1", "mm2")
+			ahead.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}})
+			for n := range state.Nodes.All(behind.Store.Snapshot()) {
+				ahead.Must(&command.RegisterNode{Node: *n})
+			}
+			for _, c := range []*commandtest.Cluster{behind, ahead} {
+				c.Must(&command.RegisterNode{Node: model.Node{ID: "id-ms1", Name: "ms1", Role: model.RoleAgent, Status: model.NodeReady, Level: command.Speaks}})
+				c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}}})
+				c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}})
+				c.Deploy(next.other)
+				c.Run("db.1", "/test/db", "ms1")
+				c.Run("other.1", "/test/other", next.node)
+				c.Status("ms1", model.NodeDown)
+			}
+			primary, node := all["mm1"], all[next.node].Service
+			if node != primary.Service {
+				node = &Service{Config: node.Config}
+				node.Store = ahead.Store
+			}
+			eventually(t, "it is served", func() bool { return primary.server.Serves("data@1") })
+			serveMounts(t, node)
+			defer mount.ForceUnmount(t.Context(), node.stateDir(), node.spec("data@1").Target)
+			start := func() error {
+				dir, err := node.Mount(t.Context(), "data")
+				if err == nil {
+					_, err = os.ReadDir(dir)
+				}
+				return err
+			}
+			previous := connect(t, primary, "id-ms1")
+			if err := errors.Join(previous(), start(), previous()); err != nil {
+				t.Fatal("before there is another writer:", err)
+			}
+
+			ahead.Run("db.2", "/test/db", next.node)
+			if place := func() { behind.Run("db.2", "/test/db", next.node) }; node == primary.Service {
+				place()
+			} else {
+				primary.late <- place
+			}
+			if err := start(); err != nil {
+				t.Error("the next writer:", err)
+			}
+			if previous() == nil {
+				t.Error("the previous writer has access after the next one")
+			}
+		})
+	}
+}
+
+// connect returns a function that uses the volume data@1 as a node.
+func connect(t *testing.T, m master, node string) (access func() error) {
+	nfs := client.New(client.Config{Owner: node + "/data", Dial: func(context.Context) (net.Conn, error) {
+		near, far := net.Pipe()
+		go m.server.Serve(t.Context(), far, node)
+		return near, errors.Join(rpc.WriteHello(near, "data@1"), rpc.ReadHelloReply(near))
+	}})
+	t.Cleanup(nfs.Close)
+	return func() error { _, err := nfs.Statfs(client.Caller{C: t.Context().Done()}); return err }
 }

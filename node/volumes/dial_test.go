@@ -71,13 +71,7 @@ func TestMountOnThePrimary(t *testing.T) {
 	if _, err := here.dial(t.Context(), vol().Identity()); err != tunnel.ErrLocal {
 		t.Fatalf("dial: %v", err)
 	}
-	var err error
-	if here.listener, err = net.Listen("unix", here.socket()); err != nil {
-		t.Fatal(err)
-	}
-	var serving errgroup.Group
-	serving.Go(func() error { return here.ServeMounts(t.Context()) })
-	t.Cleanup(func() { _ = serving.Wait() })
+	serveMounts(t, here.Service)
 	mount := func() (net.Conn, error) {
 		conn, err := net.Dial("unix", here.socket())
 		if err != nil {
@@ -102,4 +96,15 @@ func TestMountOnThePrimary(t *testing.T) {
 		t.Errorf("after the move: %v", err)
 	}
 	eventually(t, "the next primary takes the mount", func() bool { _, err := mount(); return err == nil })
+}
+
+// serveMounts connects the mounts of a node until the test ends.
+func serveMounts(t *testing.T, v *Service) {
+	var err error
+	if v.listener, err = net.Listen("unix", v.socket()); err != nil {
+		t.Fatal(err)
+	}
+	var serving errgroup.Group
+	serving.Go(func() error { return v.ServeMounts(t.Context()) })
+	t.Cleanup(func() { _ = serving.Wait() })
 }

@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"context"
 	"errors"
 	"io"
 	"io/fs"
@@ -35,6 +36,7 @@ type master struct {
 	dir  string      // of its volumes
 	busy *sync.Mutex // while it is held, the master gives up no volume
 	deaf *sync.Mutex // while it is held, it accepts connections of primaries, and says nothing
+	late chan func() // a change of the state that it gets only by the next Sync
 }
 
 // masters returns connected masters that serve volumes.
@@ -47,7 +49,15 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		v := storage(t, c, "id-"+name, dir)
 		v.Node = config.Config{ID: "id-" + name, Name: name, Role: model.RoleMaster, Data: t.TempDir(), Run: t.TempDir()}
 		v.Dialer, v.Alive = wire.NewDialer(keys), func(string) bool { return true }
-		busy, deaf := new(sync.Mutex), new(sync.Mutex)
+		busy, deaf, late := new(sync.Mutex), new(sync.Mutex), make(chan func(), 1)
+		v.Sync = func(context.Context) error {
+			select {
+			case apply := <-late:
+				apply()
+			default:
+			}
+			return nil
+		}
 		v.Log = slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 			if a.Key == slog.MessageKey && a.Value.String() == "another master serves a volume now" {
 				busy.Lock()
@@ -70,7 +80,7 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		server.Handle(wire.NFS, v.Serve)
 		server.HandleHTTP(rpc)
 		c.Must(&command.RegisterNode{Node: model.Node{ID: v.Node.ID, Name: name, Role: model.RoleMaster, Apps: true, Status: model.NodeReady, Level: command.Speaks, Addr: wiretest.Serve(t, server)}})
-		out[name] = master{v, dir, busy, deaf}
+		out[name] = master{v, dir, busy, deaf, late}
 	}
 	for _, v := range out {
 		var all errgroup.Group

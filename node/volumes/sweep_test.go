@@ -1,12 +1,10 @@
 package volumes
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/fnv"
-	"net"
 	"os"
 	"path/filepath"
 	"sync"
@@ -46,15 +44,9 @@ func TestSweepKeepsTheMountOfANewTask(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := commandtest.New()
 			v := masters(t, c, "mm1")["mm1"]
-			var err error
-			if v.listener, err = net.Listen("unix", v.socket()); err != nil {
-				t.Fatal(err)
-			}
-			ctx, stop := context.WithCancel(context.Background())
-			var serving, racing sync.WaitGroup
-			serving.Go(func() { _ = v.ServeMounts(ctx) })
-			defer serving.Wait()
-			defer stop()
+			serveMounts(t, v.Service)
+			ctx := t.Context()
+			var racing sync.WaitGroup
 			c.Must(&command.PutVolume{Volume: model.Volume{Name: name, Primary: "id-mm1", InSync: []string{"id-mm1"}}})
 			eventually(t, "it is served", func() bool { return v.server.Serves(name) })
 			recordMount(t, v.spec("b"))

@@ -36,7 +36,8 @@ import (
 type Service struct {
 	Config
 	server   *server.Server
-	listener net.Listener // for this node's own mounts
+	listener net.Listener  // for this node's own mounts
+	tunnel   tunnel.Tunnel // has their connections
 
 	current atomic.Bool // the state was current at least once since the start
 
@@ -122,7 +123,8 @@ func (v *Service) Serve(c net.Conn, p wire.Peer) {
 
 // ServeMounts connects this node's mounts to the masters that serve them, until ctx ends.
 func (v *Service) ServeMounts(ctx context.Context) error {
-	return (&tunnel.Tunnel{Dial: v.dial, Local: v.serveLocal, Log: v.Log}).Serve(ctx, v.listener)
+	v.tunnel.Dial, v.tunnel.Local, v.tunnel.Log = v.dial, v.serveLocal, v.Log
+	return v.tunnel.Serve(ctx, v.listener)
 }
 
 // Run runs the background work until ctx ends.
@@ -163,6 +165,9 @@ func (v *Service) Mount(ctx context.Context, name string) (string, error) {
 	}
 	spec := v.spec(vol.Identity())
 	defer v.lockMount(spec.Volume)()
+	if _, onlyWriter := claimed(snap, spec.Volume, v.Node.ID); onlyWriter {
+		v.tunnel.Disconnect(spec.Volume) // the server fences the previous writer when it admits the next connection
+	}
 	if err := mount.Mount(ctx, spec); err != nil {
 		fix := "the node that serves it must be alive; see which one it is: appliance volumes"
 		if env, n := state.Environments.Get(snap, vol.Env), state.Nodes.Get(snap, v.Node.ID); env != nil && n != nil && !env.Selects(n) {
