@@ -91,36 +91,6 @@ const block = 4096
 
 func blocks(n uint64) uint64 { return (n + block - 1) &^ (block - 1) }
 
-// resized counts the disk space of a file whose size was old, and that has got n bytes at off. Blocks that are
-// written twice count twice.
-func (d *delegation) resized(ino store.Ino, old, off, n uint64) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	used, sparse := d.used[ino]
-	switch {
-	case n == 0 && off == 0:
-		delete(d.used, ino)
-	case n == 0 && off < old:
-		if sparse {
-			d.used[ino] = min(used, blocks(off))
-		}
-	case sparse:
-		d.used[ino] = used + blocks(n)
-	case off > blocks(old):
-		d.used[ino] = blocks(old) + blocks(n)
-	}
-}
-
-// usedBy returns the disk space of a file.
-func (d *delegation) usedBy(ino store.Ino, size uint64) uint64 {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if used, sparse := d.used[ino]; sparse {
-		return min(used, blocks(size))
-	}
-	return blocks(size)
-}
-
 type change struct {
 	no  uint32
 	r   *store.Record

@@ -184,26 +184,6 @@ func (f *File) append(by Caller, data []byte) error {
 	return nil
 }
 
-// allocate sends ALLOCATE (RFC 7862 section 15.1), which our server takes in any minor version.
-func (f *File) allocate(by Caller, off, n uint64) error {
-	s, err := f.state(by)
-	if err != nil {
-		return err
-	}
-	return f.c.doOpen(by, f, s, request{func(o *ops) {
-		o.putfh(s.fh)
-		o.op(proto.OpAllocate)
-		s.sid.Encode(&o.e)
-		o.e.U64(off)
-		o.e.U64(n)
-	}, func(r *results) error {
-		if err := r.putfh(); err != nil {
-			return err
-		}
-		return r.optional(proto.OpAllocate)
-	}})
-}
-
 // fsync returns when all previous writes are durable, or returns an error, once, if data of the
 // caller is lost.
 func (f *File) fsync(by Caller) error {

@@ -52,15 +52,6 @@ func (d *delegation) setattr(by Caller, fh []byte, set proto.SetAttr) (proto.Att
 	return d.attr(a), err
 }
 
-// allocate reserves no disk space: a volume is delegated only while there is plenty.
-func (d *delegation) allocate(by Caller, f *File, size uint64) error {
-	a, err := d.getattr(f.fh)
-	if err == nil && a.Size < size {
-		_, err = d.setattr(by, f.fh, proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: size})
-	}
-	return err
-}
-
 func (d *delegation) lookup(dir []byte, name string) (proto.Attr, error) {
 	a, _, err := d.tree.Lookup(inode(dir), name)
 	return d.attr(a), err
@@ -270,12 +261,7 @@ func (d *delegation) read(by Caller, f *File, off uint64, buf []byte) (n int, er
 		return 0, err
 	}
 	buf = buf[:min(uint64(len(buf)), a.Size-off)]
-	d.mu.Lock()
-	last := d.next - 1
-	for d.sent < len(d.queue) {
-		d.c.wg.Go(d.batch(false, false).send)
-	}
-	d.mu.Unlock()
+	last := d.sendAll()
 	for n < len(buf) {
 		var sent *ops
 		r, err := d.request(by, proto.ProcRead, func(o *ops) {

@@ -324,6 +324,16 @@ func (d *delegation) forget(before uint32) {
 	}
 }
 
+// sendAll begins to send all changes, and returns the number of the last one.
+func (d *delegation) sendAll() (last uint32) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for d.sent < len(d.queue) {
+		d.c.wg.Go(d.batch(false, false).send)
+	}
+	return d.next - 1
+}
+
 // deliver returns when the server has executed all writes to a file until now.
 func (d *delegation) deliver(by Caller, f *File) error {
 	d.mu.Lock()

@@ -153,7 +153,23 @@ func (f *File) Append(by Caller, data []byte) error {
 // Allocate makes the file at least off+n bytes long, which counts for the volume's limit. It never makes it shorter,
 // whatever other hosts do. The caller must not write to the file or truncate it meanwhile.
 func (f *File) Allocate(by Caller, off, n uint64) error {
-	return do0(f.c, by, func(d *delegation) error { return d.allocate(by, f, off+n) }, func() error { return f.allocate(by, off, n) })
+	return do0(f.c, by, func(d *delegation) error { return d.allocate(by, f, off+n) },
+		func() error { return f.changeRange(by, proto.OpAllocate, off, n) })
+}
+
+// Deallocate makes n bytes at off a hole, which reads as zeros. The size stays. After an error, a part may be done. The caller
+// must not write to the file or truncate it meanwhile.
+func (f *File) Deallocate(by Caller, off, n uint64) error {
+	return do0(f.c, by, func(d *delegation) error { return d.deallocate(by, f, off, off+n) },
+		func() error { return f.deallocate(by, off, n) })
+}
+
+// Find returns the first position from off on that is in a hole, or is data, as lseek(2) does: the end of the file is a
+// hole, and without such a position the error is ENXIO or proto.ErrNxio. It is proto.ErrNotSupp if the holes of the file
+// are not known.
+func (f *File) Find(by Caller, off uint64, hole bool) (uint64, error) {
+	return do1(f.c, by, func(d *delegation) (uint64, error) { return d.seek(by, f, off, hole) },
+		func() (uint64, error) { return f.seek(by, off, hole) })
 }
 
 // Commit returns when all previous writes are durable, or returns an error, once, if data of the

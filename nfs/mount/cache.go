@@ -29,6 +29,7 @@ const (
 // cachedData describes what the kernel has of a file. Guarded by fileSystem.mu.
 type cachedData struct {
 	used     bool              // it may have data
+	read     bool              // it may have pages that it has read
 	opens    int               // whose data it caches
 	version  proto.DataVersion // of the data; zero: it is dropped after each use
 	dropping int               // calls of drop that run or wait: there may still be data of an earlier version
@@ -195,10 +196,15 @@ func (fs *fileSystem) forget(h *handle, off uint64, n int, paged bool) {
 		fs.dropRange(h.ino, d, off, off+uint64(n))
 	}
 	fs.mu.Unlock()
+	fs.dropSoon(h.ino, d, off, off+uint64(n))
+}
+
+// dropSoon drops a range after the reply to the present request. The caller has counted it in due.
+func (fs *fileSystem) dropSoon(ino uint64, d *cachedData, off, end uint64) {
 	time.AfterFunc(dropAfter, func() {
 		fs.mu.Lock()
 		defer fs.mu.Unlock()
-		fs.dropRange(h.ino, d, off, off+uint64(n))
+		fs.dropRange(ino, d, off, end)
 		d.due--
 	})
 }

@@ -182,7 +182,8 @@ func (w *walker) step(t *testing.T) {
 		func(d string) error { return unix.Lsetxattr(d+a, xattr, data[:n%200], n%3) },
 		func(d string) error { return unix.Lsetxattr(d+dir, xattr, data[:n%200], n%3) },
 		func(d string) error { return unix.Lremovexattr(d+a, xattr) },
-	}[w.rand.IntN(15)]
+		func(d string) error { return punch(d+a, off, int64(n)) },
+	}[w.rand.IntN(16)]
 	first := do(w.dirs[0])
 	if second := do(w.dirs[1]); !errors.Is(first, errnoOf(second)) {
 		t.Fatalf("in the volume: %v, in the directory: %v", first, second)
@@ -220,7 +221,10 @@ func describe(t *testing.T, top string) string {
 		links := 0
 		switch {
 		case i.Mode().IsRegular():
-			content, err = os.ReadFile(path)
+			skipping := readData(t, path)
+			if content, err = os.ReadFile(path); !bytes.Equal(content, skipping) {
+				t.Errorf("%s has data in a hole", path)
+			}
 			links = int(i.Sys().(*syscall.Stat_t).Nlink)
 		case i.Mode()&fs.ModeSymlink != 0:
 			target, lerr := os.Readlink(path)

@@ -39,27 +39,29 @@ type fileSystem struct {
 // node is an inode that the kernel references. Its id is the server's fileid, which is never
 // reused.
 type node struct {
-	fh      []byte
-	lookups uint64
-	file    *client.File // while it is open; guarded by fileSystem.mu
-	opens   int
-	size    knownSize
-	data    cachedData
-	setuid  bool       // its last known mode has setuidBits
-	last    *fuse.Attr // of what can be open without keeping its inode: a directory, pipe or socket
+	fh       []byte
+	lookups  uint64
+	file     *client.File // while it is open; guarded by fileSystem.mu
+	opens    int
+	mappable int // of these, see handle
+	size     knownSize
+	data     cachedData
+	setuid   bool       // its last known mode has setuidBits
+	last     *fuse.Attr // of what can be open without keeping its inode: a directory, pipe or socket
 
 	locks map[string]locker // by owner
 }
 
 // handle is one open(2) of a file or directory.
 type handle struct {
-	ino    uint64
-	f      *client.File
-	opener *client.Opener
-	reads  bool   // O_RDONLY
-	app    bool   // O_APPEND
-	sync   bool   // O_SYNC or O_DSYNC
-	flags  uint32 // of the reply to open, see cache.go
+	ino      uint64
+	f        *client.File
+	opener   *client.Opener
+	reads    bool   // O_RDONLY
+	mappable bool   // O_RDWR, as a shared map needs that can be changed
+	app      bool   // O_APPEND
+	sync     bool   // O_SYNC or O_DSYNC
+	flags    uint32 // of the reply to open, see cache.go
 
 	mu    sync.Mutex // guards the rest
 	users []string   // lock owners of the processes that used the file last
@@ -112,7 +114,7 @@ func (fs *fileSystem) fh(ino uint64) ([]byte, bool) {
 
 // enter counts one more reference of the kernel to a node.
 func (fs *fileSystem) enter(a *proto.Attr, out *fuse.EntryOut) {
-	fill(a, &out.Attr)
+	fs.fill(a, &out.Attr)
 	fs.mu.Lock()
 	n := fs.nodes[a.Fileid]
 	if n == nil {
@@ -132,8 +134,11 @@ func (fs *fileSystem) enter(a *proto.Attr, out *fuse.EntryOut) {
 var kinds = map[uint32]uint32{proto.Reg: syscall.S_IFREG, proto.Dir: syscall.S_IFDIR, proto.Lnk: syscall.S_IFLNK,
 	proto.Blk: syscall.S_IFBLK, proto.Chr: syscall.S_IFCHR, proto.Sock: syscall.S_IFSOCK, proto.Fifo: syscall.S_IFIFO}
 
-func fill(a *proto.Attr, out *fuse.Attr) {
+func (fs *fileSystem) fill(a *proto.Attr, out *fuse.Attr) {
 	out.Ino, out.Size, out.Blocks = a.Fileid, a.Size, a.Used/512
+	if a.Used == 0 && a.Size > 0 && fs.mayFillHoles(a.Fileid) {
+		out.Blocks = 1 // tar --sparse does not read a file without blocks
+	}
 	out.Mode, out.Nlink = kinds[a.Type]|a.Mode, a.Nlink
 	out.Uid, out.Gid = a.UID, a.GID
 	out.Rdev = a.Major<<8 | a.Minor&0xff | a.Minor&^0xff<<12
@@ -199,7 +204,7 @@ func (fs *fileSystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *f
 	}
 	fs.announce(&a, asked)
 	fs.noteMode(&a)
-	fill(&a, &out.Attr)
+	fs.fill(&a, &out.Attr)
 	out.SetTimeout(fs.valid())
 	return fuse.OK
 }
@@ -268,7 +273,7 @@ func (fs *fileSystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *f
 		return fs.statusOfNode(&in.InHeader, err)
 	}
 	fs.noteMode(&a)
-	fill(&a, &out.Attr)
+	fs.fill(&a, &out.Attr)
 	out.SetTimeout(fs.valid())
 	return fuse.OK
 }

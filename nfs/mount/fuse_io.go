@@ -21,6 +21,9 @@ func (fs *fileSystem) add(h *handle) uint64 {
 	if n := fs.nodes[h.ino]; n != nil && h.f != nil {
 		n.file = h.f
 		n.opens++
+		if h.mappable {
+			n.mappable++
+		}
 	}
 	return fs.nextFH
 }
@@ -45,6 +48,9 @@ func (fs *fileSystem) take(fh uint64) *handle {
 		} else if n.data.opens--; n.data.opens == 0 {
 			delete(fs.cached, h.ino)
 		}
+		if h.mappable {
+			n.mappable--
+		}
 		if n.opens--; n.opens == 0 {
 			n.file = nil
 			if n.lookups == 0 {
@@ -57,7 +63,7 @@ func (fs *fileSystem) take(fh uint64) *handle {
 
 func newHandle(ino uint64, f *client.File, flags uint32) *handle {
 	return &handle{ino: ino, f: f, opener: f.Opener(), reads: flags&syscall.O_ACCMODE == syscall.O_RDONLY,
-		app: flags&syscall.O_APPEND != 0, sync: flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0}
+		mappable: flags&syscall.O_ACCMODE == syscall.O_RDWR, app: flags&syscall.O_APPEND != 0, sync: flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0}
 }
 
 // maxUsers limits the number of remembered processes of a file that is inherited repeatedly.
@@ -179,25 +185,6 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 	}
 	fs.forget(h, in.Offset, len(data), paged)
 	return uint32(len(data)), fuse.OK
-}
-
-// Fallocate does what posix_fallocate(3) needs. With musl, as in Alpine, that fails otherwise. The kernel has locked the inode.
-func (fs *fileSystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
-	h := fs.get(in.Fh)
-	switch {
-	case h == nil || h.f == nil:
-		return fuse.Status(syscall.EBADF)
-	case in.Mode != 0:
-		return fuse.Status(syscall.EOPNOTSUPP)
-	}
-	by := h.asAny(wait(cancel, &in.InHeader))
-	if !keepsSetuid(&in.InHeader) { // this request has no flag for it
-		if err := fs.clearSetuid(by, h); err != nil {
-			return status(err)
-		}
-	}
-	defer fs.resized(fs.resizing(h.ino, in.Offset+in.Length, false))
-	return status(h.f.Allocate(by, in.Offset, in.Length))
 }
 
 func (fs *fileSystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {

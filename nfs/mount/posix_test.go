@@ -184,17 +184,11 @@ func TestAllocateAlone(t *testing.T) {
 	wantContent(t, v.mount(2)+"/f", "data\x00\x00")
 }
 
-// holes are made and found only by the kernel's client. With FUSE, programs get the error of a file system that has none.
 func holes(t *testing.T, a, b string) {
 	const size = 1 << 20
 	must(t, os.WriteFile(a+"/f", bytes.Repeat([]byte("x"), 3*size), 0o644))
 	fa, fb := openBoth(t, a, b)
-	punched := unix.Fallocate(int(fa.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, size, size)
-	if !kernelClient {
-		wantErr(t, punched, syscall.EOPNOTSUPP)
-		return
-	}
-	must(t, punched)
+	must(t, unix.Fallocate(int(fa.Fd()), punchHole, size, size))
 	hole, err := fb.Seek(0, unix.SEEK_HOLE)
 	must(t, err)
 	data, err := fb.Seek(hole, unix.SEEK_DATA)

@@ -67,6 +67,7 @@ func (fs *fileSystem) filling(thread uint32, h *handle, off uint64, n int) {
 		return
 	}
 	d := &node.data
+	d.read = true
 	if h.flags&fuse.FOPEN_DIRECT_IO != 0 && !d.direct.exist {
 		d.direct = directPages{true, fs.c.Exclusive()}
 	}

@@ -48,6 +48,7 @@ const (
 	opInterrupt   = 36
 	opBatchForget = 42
 	opFallocate   = 43
+	opLseek       = 46
 )
 
 // request is a message of the kernel, and the reply to it.
@@ -188,6 +189,8 @@ func (fs *fileSystem) executeOnHandle(r *request) (st fuse.Status) {
 		out.Size, st = fs.Write(r.cancel, in, r.in)
 	case opFallocate:
 		st = fs.Fallocate(r.cancel, args[fuse.FallocateIn](r))
+	case opLseek:
+		st = fs.Lseek(r.cancel, args[fuse.LseekIn](r), result[fuse.LseekOut](r))
 	case opFsync:
 		st = fs.Fsync(r.cancel, args[fuse.FsyncIn](r))
 	case opGetlk:

@@ -52,11 +52,9 @@ func TestCallsWithoutARequestOfTheirOwn(t *testing.T) {
 		fd := int(f.Fd())
 		_, ioctl := unix.IoctlGetTermios(fd, unix.TCGETS)
 		_, xattr := unix.Fgetxattr(fd, "security.capability", nil)
-		_, hole := unix.Seek(fd, 0, unix.SEEK_HOLE)
 		for call, errs := range map[string][2]error{
 			"ioctl":     {ioctl, unix.ENOTTY},
 			"getxattr":  {xattr, unix.EOPNOTSUPP},
-			"lseek":     {hole, nil},
 			"renameat2": {unix.Renameat2(unix.AT_FDCWD, dir+"/f", unix.AT_FDCWD, dir+"/g", unix.RENAME_NOREPLACE), unix.EINVAL},
 			"syncfs":    {unix.Syncfs(fd), nil},
 		} {

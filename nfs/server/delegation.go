@@ -134,6 +134,8 @@ func (c *conn) delegationCall(proc uint32, args *xdr.Decoder, e *xdr.Encoder, re
 		st, err = c.change(d, args, e, rec)
 	case proto.ProcRead:
 		st, err = c.readDelegated(d, args, e)
+	case proto.ProcSeek:
+		st, err = c.seekDelegated(d, args, e)
 	case proto.ProcRecalled:
 		d.held.release(x.vol.Written) // there may be no more changes
 		c.awaitRecall(d, e)
@@ -350,6 +352,21 @@ func (c *conn) readDelegated(d *delegation, args *xdr.Decoder, e *xdr.Encoder) (
 	}
 	d.mu.Unlock()
 	_, _, err := c.x.read(e, ino, off, n)
+	return statusOf(err)
+}
+
+func (c *conn) seekDelegated(d *delegation, args *xdr.Decoder, e *xdr.Encoder) (proto.Status, error) {
+	ino, off, hole, last := store.Ino(args.U64()), args.U64(), args.Bool(), args.U32()
+	if args.Err() != nil {
+		return proto.ErrBadXDR, nil
+	}
+	if st := c.after(d, last+1); st != proto.OK {
+		return st, nil
+	}
+	d.mu.Unlock()
+	at, a, err := c.x.vol.Seek(ino, off, hole)
+	e.U64(at)
+	e.U64(c.x.vol.Used(a))
 	return statusOf(err)
 }
 

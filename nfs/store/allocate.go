@@ -1,17 +1,18 @@
 package store
 
 import (
-	"errors"
+	"bytes"
 	"os"
 	"syscall"
 
+	"appliance/nfs/buffer"
 	"appliance/nfs/proto"
 
 	"golang.org/x/sys/unix"
 )
 
-// The log has only what programs can read afterwards: a size, or zeros. So all releases understand it, but disk space is
-// reserved or freed on this node only, not on those with copies.
+// The log has what programs can read afterwards: a size, or zeros. So all releases understand it. Disk space is reserved on
+// this node only. It is freed on all, by a record that follows the zeros (a trim), and changes no content.
 
 // Allocate reserves disk space for n bytes at off, and makes the file that long at least. The errors are those of
 // fallocate(2). After ENOSPC the file may be longer.
@@ -35,7 +36,10 @@ func (v *Volume) Allocate(ino Ino, off, n uint64) (lsn uint64, err error) {
 			return v.fail(err)
 		}
 		v.files.markDirty(f)
-		return v.fallocate(h, 0, off, n)
+		if err = fallocate(h, 0, off, n); err == unix.ENOSPC {
+			return err
+		}
+		return v.stopAfter(err)
 	})
 	if err != nil {
 		return 0, err
@@ -63,35 +67,82 @@ func (v *Volume) Deallocate(ino Ino, off, n uint64) (lsn uint64, err error) {
 	return v.Commit(ino)
 }
 
-// maxZeros limits the bytes of a record of punch.
-const maxZeros = 1 << 20
+// MaxTrim limits the bytes of a trim, and of the record of zeros before it.
+const MaxTrim = 1 << 20
 
-var zeros [maxZeros]byte
+var zeros [MaxTrim]byte
 
 // punch frees a range from off on, with at most one record of zeros, and returns how far it has got. Called by withRange.
 func (v *Volume) punch(ino Ino, f *file, size, off, end uint64) (next uint64, err error) {
-	h, err := v.files.handle(ino, f, size, false)
-	if err != nil || h == nil {
+	from, err := v.files.nextData(ino, f, size, off, end)
+	if err == nil && from > off { // it may be reserved
+		err = v.files.punch(ino, f, size, off, from-off)
+	}
+	if err != nil || from == end {
 		return end, v.stopAfter(err)
 	}
-	data, err := h.Seek(int64(off), unix.SEEK_DATA)
-	if err != nil && !errors.Is(err, syscall.ENXIO) {
-		return 0, v.fail(err)
+	end = min(end, (from/MaxTrim+1)*MaxTrim) // so no block is divided between two calls
+	wait, err := v.guard(ino, f, from, end-from)
+	if err == nil {
+		_, _, err = v.writeGuarded([]*Record{{Op: OpWrite, Ino: ino, Off: from, Data: zeros[:end-from]}}, f, true, wait)
 	}
-	if from := uint64(data); err == nil && from < end {
-		end = min(end, (from/maxZeros+1)*maxZeros) // so no block is divided between two calls
-		wait, err := v.guard(ino, f, from, end-from)
-		if err == nil {
-			_, _, err = v.writeGuarded([]*Record{{Op: OpWrite, Ino: ino, Off: from, Data: zeros[:end-from]}}, f, true, wait)
-		}
-		if err == nil {
-			err = v.stopAfter(v.files.settle(ino, f, true))
-		}
-		if err != nil {
-			return 0, err
-		}
+	if err == nil {
+		_, err = v.trim(newTrim(ino, from, end-from), f, size)
 	}
-	return end, v.fallocate(h, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, end-off)
+	return end, err
+}
+
+// newTrim returns the record of a trim. Older releases take it for a change of no attribute.
+func newTrim(ino Ino, off, n uint64) *Record {
+	return &Record{Op: OpSetAttr, Ino: ino, Off: off, Set: proto.SetAttr{Mask: proto.Bits(proto.AttrSpaceUsed), Size: n}}
+}
+
+func (r *Record) isTrim() bool {
+	return r.Op == OpSetAttr && r.Set.Mask == proto.Bits(proto.AttrSpaceUsed)
+}
+
+// Trim frees the disk space of n bytes at off if they are all zeros, 0 < n <= MaxTrim.
+func (v *Replica) Trim(ino Ino, off, n uint64) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	_, err := v.change(newTrim(ino, off, n))
+	return err
+}
+
+// trim logs and applies a trim. Called by withRange.
+func (v *Volume) trim(r *Record, f *file, size uint64) (lsn uint64, err error) {
+	v.mu.Lock()
+	lsn, err = v.change(r)
+	v.mu.Unlock()
+	if err != nil {
+		return 0, err
+	}
+	return lsn, v.stopAfter(v.files.trim(f, r, size))
+}
+
+// trim reads the range first: the write of its zeros may have been refused, or overwritten. Called with the file's mu held.
+func (fs *files) trim(f *file, r *Record, size uint64) error {
+	if err := fs.settle(r.Ino, f, true); err != nil || r.Off >= size {
+		return err
+	}
+	data := buffer.Get(int(min(r.Set.Size, MaxTrim)))
+	defer buffer.Free(data)
+	if fs.fill(r.Ino, f, size, r.Off, data) != nil || !bytes.Equal(data, zeros[:len(data)]) {
+		return nil // a block that cannot be read is left to the scrub
+	}
+	return fs.punch(r.Ino, f, size, r.Off, uint64(len(data)))
+}
+
+// punch frees the disk space of zeros, unless that needs more than there is.
+func (fs *files) punch(ino Ino, f *file, size, off, n uint64) error {
+	h, err := fs.handle(ino, f, size, false)
+	if h == nil {
+		return err
+	}
+	if err = fallocate(h, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, n); err == unix.ENOSPC {
+		return nil
+	}
+	return err
 }
 
 // withRange checks a range of a file, and calls do while nobody else uses that, and the data file has all its data.
@@ -116,16 +167,14 @@ func (v *Volume) withRange(ino Ino, off, n uint64, do func(f *file, size uint64)
 }
 
 // fallocate changes no content, so it does no harm if the file system cannot do it.
-func (v *Volume) fallocate(h *os.File, mode uint32, off, n uint64) error {
+func fallocate(h *os.File, mode uint32, off, n uint64) error {
 	for {
 		switch err := unix.Fallocate(int(h.Fd()), mode, int64(off), int64(n)); err {
 		case unix.EINTR:
 		case unix.EOPNOTSUPP:
 			return nil
-		case unix.ENOSPC:
-			return err
 		default:
-			return v.stopAfter(err)
+			return err
 		}
 	}
 }

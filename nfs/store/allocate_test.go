@@ -38,3 +38,29 @@ func TestDiskSpaceIsReservedAndFreed(t *testing.T) {
 		}
 	}
 }
+
+func TestCopiesFreeDiskSpaceButNoData(t *testing.T) {
+	const mib = 1 << 20
+	v := open(t, t.TempDir(), Options{})
+	defer v.Close()
+	ino, want := create(t, v, "f"), bytes.Repeat([]byte{1}, 4*mib)
+	for off := 0; off < len(want); off += mib {
+		put(t, v, ino, uint64(off), want[off:off+mib])
+	}
+	copied := copyOf(t, v)
+	if _, err := v.Deallocate(ino, mib, 2*mib); err != nil {
+		t.Fatal(err)
+	}
+	clear(want[mib : 3*mib])
+	delegate(t, v)
+	execute(t, v, newTrim(ino, 0, mib), newTrim(ino, 2*mib+1, mib), newTrim(ino, mib, math.MaxInt64), newTrim(ino, math.MaxInt64, 1))
+	if err := ship(v, copied); err != nil {
+		t.Fatal(err)
+	}
+	for name, v := range map[string]*Volume{"primary": v, "copy": copied} {
+		a, _ := v.Attr(ino)
+		if used := v.Used(a); used > 2*mib+64<<10 || !bytes.Equal(content(t, v, ino), want) {
+			t.Errorf("%s: %d bytes on disk, or wrong content", name, used)
+		}
+	}
+}

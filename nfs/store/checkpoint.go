@@ -194,6 +194,8 @@ func (v *Volume) redoData(n *inode, f *file, r *Record, received bool) error {
 			v.files.cut(f, r.Set.Size)
 		}
 		return v.files.truncate(f, r, n.Size)
+	case r.isTrim():
+		return v.files.trim(f, r, n.Size)
 	case r.Op == OpFree:
 		v.files.doom(freed{n.Ino, r.LSN})
 		if err := v.files.settle(n.Ino, f, true); err != nil {

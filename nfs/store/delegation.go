@@ -111,6 +111,13 @@ func (v *Volume) Execute(rs []*Record) (done int, lsn uint64, err error) {
 }
 
 func (v *Volume) execute(r *Record) (lsn uint64, err error) {
+	if r.isTrim() {
+		err = v.withRange(r.Ino, r.Off, r.Set.Size, func(f *file, size uint64) error {
+			lsn, err = v.trim(r, f, size)
+			return err
+		})
+		return lsn, err
+	}
 	if r.Op == OpSetAttr {
 		return v.set(r)
 	}

@@ -84,6 +84,9 @@ func (r *Record) encodeHead(e *xdr.Encoder) {
 		if r.Set.Mask.Has(proto.AttrXattrSupport) {
 			e.String(r.Target) // releases that do not know it ignore the rest of a record
 		}
+		if r.isTrim() {
+			e.U64(r.Off)
+		}
 	default:
 		r.encodeOrigin(e)
 		e.U64(uint64(r.Dir))
@@ -146,6 +149,9 @@ func decodeRecord(b []byte) (*Record, error) {
 		r.decodeSet(d)
 		if r.Set.Mask.Has(proto.AttrXattrSupport) {
 			r.Target = d.String(proto.MaxTarget)
+		}
+		if r.isTrim() && d.Len() > 0 { // an older server logs that of its client without it; a trim elsewhere does no harm
+			r.Off = d.U64()
 		}
 	case OpCreate, OpRemove, OpRename, OpLink:
 		r.decodeOrigin(d)

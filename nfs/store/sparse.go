@@ -3,6 +3,7 @@ package store
 import (
 	"errors"
 	"os"
+	"slices"
 	"syscall"
 
 	"appliance/nfs/proto"
@@ -25,7 +26,11 @@ func (v *Volume) Used(a Attr) uint64 {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return whole
 	}
-	return min(whole, uint64(st.Blocks)*512)
+	used := uint64(st.Blocks) * 512
+	if used == 0 && syscall.Stat(v.files.sumPath(a.Ino), &st) == nil && st.Size > 0 {
+		return sumBlock // the disk may have lost the data, and tar --sparse does not read a file without blocks
+	}
+	return min(whole, used)
 }
 
 // Hole is a file that uses less disk space than its size.
@@ -53,7 +58,7 @@ func (v *Volume) Sparse(max int) (out []Hole) {
 }
 
 // Seek returns the first position from off on that is in a hole, or is data. Without such a position it is
-// the end of the file.
+// the end of the file. Blocks that the disk has lost are data: a read repairs them, or fails.
 func (v *Volume) Seek(ino Ino, off uint64, hole bool) (at uint64, a Attr, err error) {
 	f := v.files.acquire(ino)
 	defer v.files.release(f)
@@ -71,20 +76,76 @@ func (v *Volume) Seek(ino Ino, off uint64, hole bool) (at uint64, a Attr, err er
 	case off >= a.Size:
 		return 0, a, syscall.ENXIO
 	}
-	whence, none := unix.SEEK_DATA, a.Size
 	if hole {
-		whence, none = unix.SEEK_HOLE, off
+		at, err = v.files.nextHole(ino, f, a.Size, off)
+	} else {
+		at, err = v.files.nextData(ino, f, a.Size, off, a.Size)
 	}
-	h, err := v.files.handle(ino, f, a.Size, false)
-	if err != nil {
-		return 0, a, v.stopAfter(err)
-	}
+	return at, a, v.stopAfter(err)
+}
+
+// seek is lseek(2), and returns none if there is no such position, or no file.
+func seek(h *os.File, off uint64, whence int, none uint64) (uint64, error) {
 	if h == nil {
-		return none, a, nil
+		return none, nil
 	}
-	pos, err := h.Seek(int64(off), whence)
-	if errors.Is(err, syscall.ENXIO) { // the data file ends before off
-		return none, a, nil
+	at, err := h.Seek(int64(off), whence)
+	if errors.Is(err, syscall.ENXIO) {
+		return none, nil
 	}
-	return min(uint64(pos), a.Size), a, err
+	return uint64(at), err
+}
+
+// nextHole is Seek for a hole. If the first one is a lost block, it finds none. Called like nextData.
+func (fs *files) nextHole(ino Ino, f *file, size, off uint64) (uint64, error) {
+	h, err := fs.handle(ino, f, size, false)
+	if err != nil {
+		return 0, err
+	}
+	at, err := seek(h, off, unix.SEEK_HOLE, off)
+	if end := uint64(wholeBlocks(int(at))); at > off && end > at { // the data file ends within a block, which has a checksum
+		at = end
+	}
+	if err != nil || at >= size || fs.nextLost(ino, f, at, at+1) == at {
+		return size, err
+	}
+	return at, nil
+}
+
+// nextData returns the first position from off on that is in no hole, or end. Called with the file's mu held, and without
+// postponed data.
+func (fs *files) nextData(ino Ino, f *file, size, off, end uint64) (uint64, error) {
+	h, err := fs.handle(ino, f, size, false)
+	if err != nil {
+		return 0, err
+	}
+	at, err := seek(h, off, unix.SEEK_DATA, end)
+	return fs.nextLost(ino, f, off, min(at, end)), err
+}
+
+var sumOfZeros = sumOf(zeroBlock[:])
+
+// nextLost returns the first position in a hole of the data file whose stored checksum is not that of zeros, or cannot be
+// read; end if there is none.
+func (fs *files) nextLost(ino Ino, f *file, off, end uint64) uint64 {
+	const atOnce = 1024 // blocks
+	for off < end {
+		from, to := span(off, end-off)
+		s, err := fs.sumFile(ino, f)
+		stored, failed := seek(s, from*sumLen, unix.SEEK_DATA, to*sumLen)
+		if err != nil || failed != nil {
+			return off
+		}
+		from = min(stored/sumLen, to)
+		to = min(to, from+atOnce)
+		sums, err := fs.sumsOf(ino, f, from, to)
+		if err != nil {
+			return off
+		}
+		if i := slices.IndexFunc(sums, func(sum uint32) bool { return sum != 0 && sum != sumOfZeros }); i >= 0 {
+			return max(off, (from+uint64(i))*sumBlock)
+		}
+		off = to * sumBlock
+	}
+	return end
 }

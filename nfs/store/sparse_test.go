@@ -1,6 +1,9 @@
 package store
 
 import (
+	"bytes"
+	"errors"
+	"os"
 	"syscall"
 	"testing"
 
@@ -65,4 +68,34 @@ func TestSeek(t *testing.T) {
 	seek(mib, true, 2*mib, nil)
 	seek(3*mib, false, 4*mib, nil)
 	seek(3*mib, true, 3*mib, nil)
+}
+
+// Programs do not read holes. They would copy zeros, though a read could have repaired the data, or have failed.
+func TestLostDataIsNoHole(t *testing.T) {
+	const mib = 1 << 20
+	for name, lose := range map[string]func(path string) error{
+		"removed":   os.Remove,
+		"emptied":   func(path string) error { return os.Truncate(path, 0) },
+		"cut short": func(path string) error { return os.Truncate(path, 16*mib+5) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			v := open(t, dir, Options{})
+			ino := create(t, v, "f")
+			put(t, v, ino, 16*mib, bytes.Repeat([]byte{1}, mib))
+			if err := errors.Join(v.Close(), lose(v.files.path(ino))); err != nil {
+				t.Fatal(err)
+			}
+			v = open(t, dir, Options{})
+			defer v.Close()
+			data, a, err := v.Seek(ino, 0, false)
+			hole, _, failed := v.Seek(ino, 16*mib, true)
+			if err := errors.Join(err, failed); data != 16*mib || hole != 17*mib || v.Used(a) == 0 || err != nil {
+				t.Errorf("data from %d to %d, %d bytes on disk, %v", data, hole, v.Used(a), err)
+			}
+			if _, err := v.Deallocate(ino, 0, 17*mib); err != nil || !bytes.Equal(content(t, v, ino), make([]byte, 17*mib)) {
+				t.Errorf("it cannot be made a hole: %v", err)
+			}
+		})
+	}
 }

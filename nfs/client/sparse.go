@@ -1,0 +1,180 @@
+package client
+
+import (
+	"syscall"
+
+	"appliance/nfs/buffer"
+	"appliance/nfs/proto"
+	"appliance/nfs/store"
+)
+
+// Here are the operations on holes and disk space (RFC 7862 sections 15.1, 15.4 and 15.11), which our server takes in any
+// minor version.
+
+// changeRange sends ALLOCATE or DEALLOCATE.
+func (f *File) changeRange(by Caller, op uint32, off, n uint64) error {
+	return f.atOffset(by, op, off, func(o *ops) { o.e.U64(n) }, func(*results) {})
+}
+
+// atOffset sends an operation whose arguments begin with a stateid and an offset.
+func (f *File) atOffset(by Caller, op uint32, off uint64, rest func(*ops), result func(*results)) error {
+	s, err := f.state(by)
+	if err != nil {
+		return err
+	}
+	return f.c.doOpen(by, f, s, request{func(o *ops) {
+		o.putfh(s.fh)
+		o.op(op)
+		s.sid.Encode(&o.e)
+		o.e.U64(off)
+		rest(o)
+	}, func(r *results) error {
+		if err := r.putfh(); err != nil {
+			return err
+		}
+		if err := r.optional(op); err != nil {
+			return err
+		}
+		result(r)
+		return r.d.Err()
+	}})
+}
+
+func (f *File) deallocate(by Caller, off, n uint64) error {
+	if err := f.commit(by); err != nil { // else earlier writes would fill the hole after a restart of the server
+		return err
+	}
+	return f.changeRange(by, proto.OpDeallocate, off, n)
+}
+
+func (f *File) seek(by Caller, off uint64, hole bool) (uint64, error) {
+	var at uint64
+	var eof bool
+	err := f.atOffset(by, proto.OpSeek, off, func(o *ops) { o.e.Bool(hole) }, func(r *results) { eof, at = r.d.Bool(), r.d.U64() })
+	switch {
+	case err != nil:
+		return 0, err
+	case eof && !hole:
+		return 0, syscall.ENXIO
+	}
+	return at, nil
+}
+
+// allocate reserves no disk space: a volume is delegated only while there is plenty.
+func (d *delegation) allocate(by Caller, f *File, size uint64) error {
+	a, err := d.getattr(f.fh)
+	if err == nil && a.Size < size {
+		_, err = d.setattr(by, f.fh, proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: size})
+	}
+	return err
+}
+
+// deallocate writes zeros where there is data, and trims them. So it is ordered and repeated like all other changes.
+func (d *delegation) deallocate(by Caller, f *File, off, end uint64) error {
+	a, err := d.getattr(f.fh)
+	if end = min(end, a.Size); err != nil || off >= end {
+		return err
+	}
+	zeros := buffer.Get(int(min(end-off, store.MaxTrim)))
+	defer buffer.Free(zeros)
+	clear(zeros)
+	for off < end {
+		if off, _, err = d.find(by, f, off, false); err != nil {
+			return err
+		}
+		if off >= end {
+			break
+		}
+		n := min(end-off, store.MaxTrim-off%store.MaxTrim)
+		if err := d.write(by, f, off, zeros[:n]); err != nil {
+			return err
+		}
+		if err := d.tree.Trim(store.Ino(f.fileid), off, n); err != nil {
+			return err
+		}
+		off += n
+	}
+	return d.recount(by, f)
+}
+
+// recount gets the disk space of a file that is not empty from the server.
+func (d *delegation) recount(by Caller, f *File) error {
+	if err := d.c.acquire(by, d.writing); err != nil { // a map may be written meanwhile
+		return err
+	}
+	defer func() { <-d.writing }()
+	_, used, err := d.find(by, f, 0, true)
+	if err == nil {
+		d.mu.Lock()
+		d.used[store.Ino(f.fileid)] = used
+		d.mu.Unlock()
+	}
+	return err
+}
+
+// seek asks the server only about files that may have holes: grep(1) looks for one in each large file.
+func (d *delegation) seek(by Caller, f *File, off uint64, hole bool) (uint64, error) {
+	d.mu.Lock()
+	_, sparse := d.used[store.Ino(f.fileid)]
+	d.mu.Unlock()
+	a, err := d.getattr(f.fh)
+	if err != nil {
+		return 0, err
+	}
+	if !sparse {
+		return 0, proto.ErrNotSupp
+	}
+	at, _, err := d.find(by, f, off, hole)
+	if err == nil && !hole && at >= a.Size {
+		err = syscall.ENXIO
+	}
+	return at, err
+}
+
+// find sends proto.ProcSeek.
+func (d *delegation) find(by Caller, f *File, off uint64, hole bool) (at, used uint64, err error) {
+	last := d.sendAll()
+	r, err := d.request(by, proto.ProcSeek, func(o *ops) {
+		o.e.U64(f.fileid)
+		o.e.U64(off)
+		o.e.Bool(hole)
+		o.e.U32(last)
+	})
+	if err == proto.ErrOpIllegal {
+		err = proto.ErrNotSupp
+	}
+	if err != nil {
+		return 0, 0, err
+	}
+	return r.U64(), r.U64(), r.Err()
+}
+
+// resized counts the disk space of a file whose size was old, and that has got n bytes at off. Blocks that are
+// written twice count twice.
+func (d *delegation) resized(ino store.Ino, old, off, n uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	used, sparse := d.used[ino]
+	switch {
+	case n == 0 && off == 0:
+		delete(d.used, ino)
+	case n == 0 && off < old:
+		if sparse {
+			d.used[ino] = min(used, blocks(off))
+		}
+	case sparse:
+		d.used[ino] = used + blocks(n)
+	case off > blocks(old):
+		d.used[ino] = blocks(old) + blocks(n)
+	}
+}
+
+// usedBy returns the disk space of a file.
+func (d *delegation) usedBy(ino store.Ino, size uint64) uint64 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if used, sparse := d.used[ino]; sparse {
+		return min(used, blocks(size))
+	}
+	return blocks(size)
+}
