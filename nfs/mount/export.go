@@ -63,8 +63,20 @@ func (e Export) options(version string) string {
 	return fmt.Sprintf("vers=%s,proto=%s,addr=%s,clientaddr=%s,sec=sys,hard,timeo=600,retrans=2", version, proto, e.Server, e.Client)
 }
 
-// ExportMounted reports whether an Export is mounted at target, without access to it, which could wait.
-func ExportMounted(target string) bool { return mounted(target) }
+// ExportServer returns the address of the server of an Export that is mounted at target, without access to it, which could
+// wait. The kernel keeps that address, whatever becomes of the server's name.
+func ExportServer(target string) (addr string, mounted bool) {
+	m := mountAt(target)
+	if m == nil {
+		return "", false
+	}
+	for option := range strings.SplitSeq(m.VFSOptions, ",") {
+		if addr, ok := strings.CutPrefix(option, "addr="); ok {
+			return addr, true
+		}
+	}
+	return "", true
+}
 
 // UnmountExport removes a mount of an Export, without waiting for its server. It is no error if there is none.
 func UnmountExport(target string) error {

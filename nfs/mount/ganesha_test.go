@@ -54,8 +54,8 @@ func TestMountOfAnotherServer(t *testing.T) {
 		return
 	}
 	dir := mountGanesha(t)
-	if !ExportMounted(dir) {
-		t.Error("the mount is not there")
+	if addr, _ := ExportServer(dir); addr != "127.0.0.1" {
+		t.Errorf("the server of the mount is %q", addr)
 	}
 	must(t, os.WriteFile(dir+"/f", []byte("text"), 0o600))
 	if got, err := os.ReadFile(filepath.Dir(dir) + "/data/f"); string(got) != "text" {

@@ -42,7 +42,7 @@ func (v *Service) MountNFS(ctx context.Context, source string) (string, error) {
 		return "", err
 	}
 	v.unmounting.Lock() // see sweepExports
-	known := mount.ExportMounted(target)
+	_, known := mount.ExportServer(target)
 	v.unmounting.Unlock()
 	if known {
 		return target, nil
@@ -73,18 +73,22 @@ func (v *Service) Ping(ctx context.Context, source string) error {
 	return err
 }
 
-// reach connects to the server of a source, to learn the addresses.
+// reach connects to the server of a source, to learn the addresses. If it is mounted, that is the server of the mount.
 func (v *Service) reach(ctx context.Context, source string) (e mount.Export, err error) {
 	ctx, cancel := context.WithTimeout(ctx, pingTime)
 	defer cancel()
 	e.Host, e.Path, _ = model.ParseExport(source) // checked when the app was deployed
 	e.ClientID = v.Node.ID
-	c, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(e.Host, nfsPort))
+	host, fix := e.Host, "check that it runs, and that this node can reach its port "+nfsPort
+	if addr, _ := mount.ExportServer(v.export(source)); addr != "" && addr != host {
+		host, fix = addr, fix+" at "+addr+"; if it has another address now, reboot this node"
+	}
+	c, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(host, nfsPort))
 	if op := new(net.OpError); errors.As(err, &op) {
 		err = op.Err
 	}
 	if err != nil {
-		return e, model.Errorf(model.CodeUnavailable, "waiting for the NFS server of %s", source).Because("%v", err).Try("check that it runs, and that this node can reach its port %s", nfsPort)
+		return e, model.Errorf(model.CodeUnavailable, "waiting for the NFS server of %s", source).Because("%v", err).Try("%s", fix)
 	}
 	defer c.Close()
 	for at, addr := range map[*netip.Addr]net.Addr{&e.Server: c.RemoteAddr(), &e.Client: c.LocalAddr()} {

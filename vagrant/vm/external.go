@@ -15,6 +15,7 @@ NFSv4 { Graceless = true; }
 EXPORT { Export_Id = 1; Path = /srv/notes; Pseudo = /notes; Access_Type = RW; SecType = sys; FSAL { Name = VFS; } }
 END
 systemctl start nfs-ganesha
+echo 127.0.0.1 files >>/etc/hosts
 mkdir /root/notes
 cp /vagrant/bin/notejam /root/notes
 cat >/root/notes/appliance.yaml <<END
@@ -22,7 +23,7 @@ name: notes
 build: {files: {notejam: /notejam}, entrypoint: [/notejam], env: {NOTEJAM_DATA: /data}}
 app:
   resources: {cpus: 0.1, mem: 128}
-  volumes: [{nfs: "127.0.0.1:/notes", path: /data}]
+  volumes: [{nfs: "files:/notes", path: /data}]
 END
 appliance build /root/notes
 `
@@ -31,8 +32,8 @@ appliance build /root/notes
 func (t *test) externalServer(ctx context.Context, g *guest) error {
 	for _, step := range []struct{ command, check, what string }{
 		{externalSetup + "appliance deploy notes --env test", "find /srv/notes -type f -size +0 | grep .", "an app has its data on NFS-Ganesha"},
-		{"systemctl stop nfs-ganesha", "appliance why notes | grep 'are ready, but .* waiting for the NFS server'", "its node reports that this server is away"},
-		{"systemctl start nfs-ganesha", "appliance why notes | grep 'are ready$'", "and that all is well when it is back"},
+		{"systemctl stop nfs-ganesha && sed -i 's/.* files$/127.0.0.2 files/' /etc/hosts", "appliance why notes | grep 'are ready, but .* waiting for the NFS server'", "its node reports that this server is away"},
+		{"systemctl start nfs-ganesha", "appliance why notes | grep 'are ready$'", "and that all is well when it is back at the address of the mount"},
 		{"appliance scale notes --env test 0", "! grep ' nfs4 ' /proc/mounts && systemctl stop nfs-ganesha", "without the app, its directory is unmounted"},
 	} {
 		_, err := g.run(ctx, step.command)
