@@ -1,6 +1,7 @@
 package client
 
 import (
+	"math"
 	"syscall"
 
 	"appliance/nfs/buffer"
@@ -40,11 +41,19 @@ func (f *File) atOffset(by Caller, op uint32, off uint64, rest func(*ops), resul
 	}})
 }
 
-func (f *File) deallocate(by Caller, off, n uint64) error {
+// deallocate frees a range up to the end of its first piece of data, and returns how far it has got.
+func (f *File) deallocate(by Caller, off, end uint64) (next uint64, err error) {
 	if err := f.commit(by); err != nil { // else earlier writes would fill the hole after a restart of the server
-		return err
+		return 0, err
 	}
-	return f.changeRange(by, proto.OpDeallocate, off, n)
+	switch from, err := f.seek(by, off, false); err {
+	case nil:
+		end = min(end, store.TrimEnd(from, end))
+	case syscall.ENXIO, proto.ErrNxio: // there may be reserved space
+	default:
+		return 0, err
+	}
+	return end, f.changeRange(by, proto.OpDeallocate, off, end-off)
 }
 
 func (f *File) seek(by Caller, off uint64, hole bool) (uint64, error) {
@@ -69,44 +78,40 @@ func (d *delegation) allocate(by Caller, f *File, size uint64) error {
 	return err
 }
 
-// deallocate writes zeros where there is data, and trims them. So it is ordered and repeated like all other changes.
-func (d *delegation) deallocate(by Caller, f *File, off, end uint64) error {
+// deallocate is File.deallocate. It writes zeros and trims them, so it is ordered and repeated like all other changes.
+func (d *delegation) deallocate(by Caller, f *File, off, end uint64) (next uint64, err error) {
 	a, err := d.getattr(f.fh)
-	if end = min(end, a.Size); err != nil || off >= end {
-		return err
+	if err != nil || off >= a.Size {
+		return end, err
 	}
-	zeros := buffer.Get(int(min(end-off, store.MaxTrim)))
+	end = min(end, a.Size)
+	from, to, _, err := d.extent(by, f, off, end)
+	if err != nil || from >= end {
+		return end, err
+	}
+	end = min(end, store.TrimEnd(from, to))
+	zeros := buffer.Get(int(end - from))
 	defer buffer.Free(zeros)
 	clear(zeros)
-	for off < end {
-		if off, _, err = d.find(by, f, off, false); err != nil {
-			return err
-		}
-		if off >= end {
-			break
-		}
-		n := min(end-off, store.MaxTrim-off%store.MaxTrim)
-		if err := d.write(by, f, off, zeros[:n]); err != nil {
-			return err
-		}
-		if err := d.tree.Trim(store.Ino(f.fileid), off, n); err != nil {
-			return err
-		}
-		off += n
+	if err := d.write(by, f, from, zeros); err != nil {
+		return 0, err
 	}
-	return d.recount(by, f)
+	if err := d.tree.Trim(store.Ino(f.fileid), from, end-from); err != nil {
+		return 0, err
+	}
+	return end, d.recount(by, f, a.Size)
 }
 
-// recount gets the disk space of a file that is not empty from the server.
-func (d *delegation) recount(by Caller, f *File) error {
-	if err := d.c.acquire(by, d.writing); err != nil { // a map may be written meanwhile
-		return err
-	}
-	defer func() { <-d.writing }()
-	_, used, err := d.find(by, f, 0, true)
+// recount gets the disk space of a file from the server, size > 0.
+func (d *delegation) recount(by Caller, f *File, size uint64) error {
+	ino := store.Ino(f.fileid)
+	d.mu.Lock()
+	d.used[ino] = blocks(size)
+	d.mu.Unlock()
+	_, _, used, err := d.extent(by, f, 0, 0)
 	if err == nil {
 		d.mu.Lock()
-		d.used[store.Ino(f.fileid)] = used
+		d.used[ino] += used - blocks(size) // a map may have been written meanwhile
 		d.mu.Unlock()
 	}
 	return err
@@ -117,36 +122,39 @@ func (d *delegation) seek(by Caller, f *File, off uint64, hole bool) (uint64, er
 	d.mu.Lock()
 	_, sparse := d.used[store.Ino(f.fileid)]
 	d.mu.Unlock()
-	a, err := d.getattr(f.fh)
-	if err != nil {
-		return 0, err
-	}
 	if !sparse {
 		return 0, proto.ErrNotSupp
 	}
-	at, _, err := d.find(by, f, off, hole)
-	if err == nil && !hole && at >= a.Size {
+	if hole {
+		from, to, _, err := d.extent(by, f, off, off+1)
+		if from > off {
+			to = off
+		}
+		return to, err
+	}
+	from, to, _, err := d.extent(by, f, off, math.MaxInt64)
+	if err == nil && from == to {
 		err = syscall.ENXIO
 	}
-	return at, err
+	return from, err
 }
 
-// find sends proto.ProcSeek.
-func (d *delegation) find(by Caller, f *File, off uint64, hole bool) (at, used uint64, err error) {
+// extent returns the results of store.Volume.Extent and Used after all changes until now.
+func (d *delegation) extent(by Caller, f *File, off, end uint64) (from, to, used uint64, err error) {
 	last := d.sendAll()
-	r, err := d.request(by, proto.ProcSeek, func(o *ops) {
+	r, err := d.request(by, proto.ProcExtent, func(o *ops) {
 		o.e.U64(f.fileid)
 		o.e.U64(off)
-		o.e.Bool(hole)
+		o.e.U64(end)
 		o.e.U32(last)
 	})
 	if err == proto.ErrOpIllegal {
 		err = proto.ErrNotSupp
 	}
 	if err != nil {
-		return 0, 0, err
+		return 0, 0, 0, err
 	}
-	return r.U64(), r.U64(), r.Err()
+	return r.U64(), r.U64(), r.U64(), r.Err()
 }
 
 // resized counts the disk space of a file whose size was old, and that has got n bytes at off. Blocks that are

@@ -159,9 +159,12 @@ func (f *File) Allocate(by Caller, off, n uint64) error {
 
 // Deallocate makes n bytes at off a hole, which reads as zeros. The size stays. After an error, a part may be done. The caller
 // must not write to the file or truncate it meanwhile.
-func (f *File) Deallocate(by Caller, off, n uint64) error {
-	return do0(f.c, by, func(d *delegation) error { return d.deallocate(by, f, off, off+n) },
-		func() error { return f.deallocate(by, off, n) })
+func (f *File) Deallocate(by Caller, off, n uint64) (err error) {
+	for end := off + n; off < end && err == nil; { // in pieces: a recall, a fence or SIGKILL cannot interrupt one
+		off, err = do1(f.c, by, func(d *delegation) (uint64, error) { return d.deallocate(by, f, off, end) },
+			func() (uint64, error) { return f.deallocate(by, off, end) })
+	}
+	return err
 }
 
 // Find returns the first position from off on that is in a hole, or is data, as lseek(2) does: the end of the file is a

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"slices"
 	"testing"
+	"time"
 
 	"appliance/raft/needs"
 
@@ -110,6 +111,47 @@ func TestHoleSurvivesTheServer(t *testing.T) {
 				t.Errorf("data at %d", got)
 			}
 		})
+	}
+}
+
+// A hole that takes long neither keeps the volume from a second host, nor grows after its process was killed.
+func TestLongPunchCanBeInterrupted(t *testing.T) {
+	const last = 8 << 30
+	t.Parallel()
+	v := newVolume(t)
+	dir := v.mount(1)
+	v.alone(1)
+	f := createWithData(t, dir+"/f", 0)
+	for off := int64(0); off <= last; off += 1 << 20 {
+		_, err := f.WriteAt([]byte("x"), off)
+		must(t, err)
+	}
+	must(t, f.Sync())
+	cmd := exec.CommandContext(t.Context(), "fallocate", "--punch-hole", "--length", "9G", f.Name())
+	must(t, cmd.Start())
+	there, err := os.Open(v.mount(2) + "/f")
+	must(t, err)
+	defer there.Close()
+	reached := func() int64 {
+		at, err := there.Seek(0, unix.SEEK_DATA)
+		if err != nil {
+			t.Fatal("the hole is complete:", err)
+		}
+		return at
+	}
+	began := reached()
+	soon(t, "a larger hole", func() error {
+		if reached() == began {
+			return errors.New("it does not grow")
+		}
+		return nil
+	})
+	must(t, cmd.Process.Kill())
+	_ = cmd.Wait()
+	killed := reached()
+	time.Sleep(time.Second)
+	if more := reached() - killed; more > 1<<20 {
+		t.Errorf("the hole has grown by %d bytes", more)
 	}
 }
 

@@ -20,9 +20,9 @@ const (
 	ProcRecalled = 5
 	// ProcReturn ends the delegation.
 	ProcReturn = 6
-	// ProcSeek finds data or a hole: inode, offset, whether a hole, number of the last change before. The result is the
-	// position, or the file's size if there is none, and the space that the file uses. Older servers answer ErrOpIllegal.
-	ProcSeek = 7
+	// ProcExtent finds the first data in a range: inode, offset, end, number of the last change before. The result is its
+	// position, that of the next hole, and the space that the file uses. Older servers answer ErrOpIllegal.
+	ProcExtent = 7
 )
 
 // How a client asks for a delegation.

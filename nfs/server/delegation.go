@@ -134,8 +134,8 @@ func (c *conn) delegationCall(proc uint32, args *xdr.Decoder, e *xdr.Encoder, re
 		st, err = c.change(d, args, e, rec)
 	case proto.ProcRead:
 		st, err = c.readDelegated(d, args, e)
-	case proto.ProcSeek:
-		st, err = c.seekDelegated(d, args, e)
+	case proto.ProcExtent:
+		st, err = c.extent(d, args, e)
 	case proto.ProcRecalled:
 		d.held.release(x.vol.Written) // there may be no more changes
 		c.awaitRecall(d, e)
@@ -355,8 +355,8 @@ func (c *conn) readDelegated(d *delegation, args *xdr.Decoder, e *xdr.Encoder) (
 	return statusOf(err)
 }
 
-func (c *conn) seekDelegated(d *delegation, args *xdr.Decoder, e *xdr.Encoder) (proto.Status, error) {
-	ino, off, hole, last := store.Ino(args.U64()), args.U64(), args.Bool(), args.U32()
+func (c *conn) extent(d *delegation, args *xdr.Decoder, e *xdr.Encoder) (proto.Status, error) {
+	ino, off, end, last := store.Ino(args.U64()), args.U64(), args.U64(), args.U32()
 	if args.Err() != nil {
 		return proto.ErrBadXDR, nil
 	}
@@ -364,8 +364,9 @@ func (c *conn) seekDelegated(d *delegation, args *xdr.Decoder, e *xdr.Encoder) (
 		return st, nil
 	}
 	d.mu.Unlock()
-	at, a, err := c.x.vol.Seek(ino, off, hole)
-	e.U64(at)
+	from, to, a, err := c.x.vol.Extent(ino, off, end)
+	e.U64(from)
+	e.U64(to)
 	e.U64(c.x.vol.Used(a))
 	return statusOf(err)
 }

@@ -67,21 +67,28 @@ func (v *Volume) Deallocate(ino Ino, off, n uint64) (lsn uint64, err error) {
 	return v.Commit(ino)
 }
 
-// MaxTrim limits the bytes of a trim, and of the record of zeros before it.
-const MaxTrim = 1 << 20
+const (
+	maxTrim = 1 << 20  // bytes of a trim, and of the record of zeros before it
+	minTrim = 64 << 10 // to write fewer zeros over small holes saves no time
+)
 
-var zeros [MaxTrim]byte
+var zeros [maxTrim]byte
+
+// TrimEnd returns where the first trim of an extent ends. No block is divided between two.
+func TrimEnd(from, to uint64) uint64 {
+	return min((to+minTrim-1)/minTrim*minTrim, (from/maxTrim+1)*maxTrim)
+}
 
 // punch frees a range from off on, with at most one record of zeros, and returns how far it has got. Called by withRange.
 func (v *Volume) punch(ino Ino, f *file, size, off, end uint64) (next uint64, err error) {
-	from, err := v.files.nextData(ino, f, size, off, end)
+	from, to, err := v.files.extent(ino, f, size, off, end)
 	if err == nil && from > off { // it may be reserved
 		err = v.files.punch(ino, f, size, off, from-off)
 	}
 	if err != nil || from == end {
 		return end, v.stopAfter(err)
 	}
-	end = min(end, (from/MaxTrim+1)*MaxTrim) // so no block is divided between two calls
+	end = min(end, TrimEnd(from, to))
 	wait, err := v.guard(ino, f, from, end-from)
 	if err == nil {
 		_, _, err = v.writeGuarded([]*Record{{Op: OpWrite, Ino: ino, Off: from, Data: zeros[:end-from]}}, f, true, wait)
@@ -101,7 +108,7 @@ func (r *Record) isTrim() bool {
 	return r.Op == OpSetAttr && r.Set.Mask == proto.Bits(proto.AttrSpaceUsed)
 }
 
-// Trim frees the disk space of n bytes at off if they are all zeros, 0 < n <= MaxTrim.
+// Trim frees the disk space of n bytes at off if they are all zeros, n > 0. See TrimEnd.
 func (v *Replica) Trim(ino Ino, off, n uint64) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -125,7 +132,7 @@ func (fs *files) trim(f *file, r *Record, size uint64) error {
 	if err := fs.settle(r.Ino, f, true); err != nil || r.Off >= size {
 		return err
 	}
-	data := buffer.Get(int(min(r.Set.Size, MaxTrim)))
+	data := buffer.Get(int(min(r.Set.Size, maxTrim)))
 	defer buffer.Free(data)
 	if fs.fill(r.Ino, f, size, r.Off, data) != nil || !bytes.Equal(data, zeros[:len(data)]) {
 		return nil // a block that cannot be read is left to the scrub

@@ -64,3 +64,15 @@ func TestCopiesFreeDiskSpaceButNoData(t *testing.T) {
 		}
 	}
 }
+
+func TestHolesAreNotLoggedAsZeros(t *testing.T) {
+	v := open(t, t.TempDir(), Options{})
+	defer v.Close()
+	ino := create(t, v, "f")
+	for i := range uint64(8) {
+		put(t, v, ino, i<<20, []byte{1})
+	}
+	if _, err := v.Deallocate(ino, 0, 8<<20); err != nil || v.wal.size() > 1<<20 {
+		t.Errorf("%d bytes of log, %v", v.wal.size(), err)
+	}
+}

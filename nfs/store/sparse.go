@@ -27,10 +27,19 @@ func (v *Volume) Used(a Attr) uint64 {
 		return whole
 	}
 	used := uint64(st.Blocks) * 512
-	if used == 0 && syscall.Stat(v.files.sumPath(a.Ino), &st) == nil && st.Size > 0 {
+	if used == 0 && v.files.hasSums(a.Ino) {
 		return sumBlock // the disk may have lost the data, and tar --sparse does not read a file without blocks
 	}
 	return min(whole, used)
+}
+
+// hasSums reports whether any block of a file may have a checksum.
+func (fs *files) hasSums(ino Ino) bool {
+	fs.mu.Lock()
+	recent := fs.byNo[ino] != nil && len(fs.byNo[ino].recent) > 0
+	fs.mu.Unlock()
+	var st syscall.Stat_t
+	return recent || syscall.Stat(fs.sumPath(ino), &st) == nil && st.Size > 0
 }
 
 // Hole is a file that uses less disk space than its size.
@@ -58,30 +67,61 @@ func (v *Volume) Sparse(max int) (out []Hole) {
 }
 
 // Seek returns the first position from off on that is in a hole, or is data. Without such a position it is
-// the end of the file. Blocks that the disk has lost are data: a read repairs them, or fails.
+// the end of the file. See Extent.
 func (v *Volume) Seek(ino Ino, off uint64, hole bool) (at uint64, a Attr, err error) {
+	if !hole {
+		at, _, a, err = v.Extent(ino, off, maxFileSize)
+		return at, a, err
+	}
+	from, to, a, err := v.Extent(ino, off, off+1)
+	if from > off {
+		to = off
+	}
+	return to, a, err
+}
+
+// Extent returns the first position from off to end that is data, and that of the next hole. Without data both are end, or
+// the file's size if that is less. The error is ENXIO if off is not in the file. Blocks that the disk has lost are data: a read
+// repairs them, or fails.
+func (v *Volume) Extent(ino Ino, off, end uint64) (from, to uint64, a Attr, err error) {
 	f := v.files.acquire(ino)
 	defer v.files.release(f)
 	unlock, err := v.files.lockToRead(ino, f)
 	defer unlock()
 	if err != nil {
-		return 0, a, v.stopAfter(err)
+		return 0, 0, a, v.stopAfter(err)
 	}
 	a, err = v.Attr(ino)
 	switch {
 	case err != nil:
-		return 0, a, err
+		return 0, 0, a, err
 	case a.Kind != proto.Reg:
-		return 0, a, syscall.EINVAL
+		return 0, 0, a, syscall.EINVAL
 	case off >= a.Size:
-		return 0, a, syscall.ENXIO
+		return 0, 0, a, syscall.ENXIO
 	}
-	if hole {
-		at, err = v.files.nextHole(ino, f, a.Size, off)
-	} else {
-		at, err = v.files.nextData(ino, f, a.Size, off, a.Size)
+	from, to, err = v.files.extent(ino, f, a.Size, off, min(end, a.Size))
+	return from, to, a, v.stopAfter(err)
+}
+
+// extent is Extent. Called with the file's mu held, and without postponed data.
+func (fs *files) extent(ino Ino, f *file, size, off, end uint64) (from, to uint64, err error) {
+	h, err := fs.handle(ino, f, size, false)
+	if err == nil {
+		from, err = seek(h, off, unix.SEEK_DATA, end)
 	}
-	return at, a, v.stopAfter(err)
+	if err != nil {
+		return 0, 0, err
+	}
+	if from = fs.nextLost(ino, f, off, min(from, end)); from == end {
+		return end, end, nil
+	}
+	to, err = seek(h, from, unix.SEEK_HOLE, from)
+	to = (to + sumBlock - 1) / sumBlock * sumBlock // the data file may end within a block
+	if to == from || to > size || fs.nextLost(ino, f, to, to+1) == to {
+		to = size // holes after lost data are not looked for
+	}
+	return from, to, err
 }
 
 // seek is lseek(2), and returns none if there is no such position, or no file.
@@ -96,40 +136,13 @@ func seek(h *os.File, off uint64, whence int, none uint64) (uint64, error) {
 	return uint64(at), err
 }
 
-// nextHole is Seek for a hole. If the first one is a lost block, it finds none. Called like nextData.
-func (fs *files) nextHole(ino Ino, f *file, size, off uint64) (uint64, error) {
-	h, err := fs.handle(ino, f, size, false)
-	if err != nil {
-		return 0, err
-	}
-	at, err := seek(h, off, unix.SEEK_HOLE, off)
-	if end := uint64(wholeBlocks(int(at))); at > off && end > at { // the data file ends within a block, which has a checksum
-		at = end
-	}
-	if err != nil || at >= size || fs.nextLost(ino, f, at, at+1) == at {
-		return size, err
-	}
-	return at, nil
-}
-
-// nextData returns the first position from off on that is in no hole, or end. Called with the file's mu held, and without
-// postponed data.
-func (fs *files) nextData(ino Ino, f *file, size, off, end uint64) (uint64, error) {
-	h, err := fs.handle(ino, f, size, false)
-	if err != nil {
-		return 0, err
-	}
-	at, err := seek(h, off, unix.SEEK_DATA, end)
-	return fs.nextLost(ino, f, off, min(at, end)), err
-}
-
 var sumOfZeros = sumOf(zeroBlock[:])
 
-// nextLost returns the first position in a hole of the data file whose stored checksum is not that of zeros, or cannot be
+// nextLost returns the first position in a hole of the data file whose checksum is not that of zeros, or cannot be
 // read; end if there is none.
 func (fs *files) nextLost(ino Ino, f *file, off, end uint64) uint64 {
 	const atOnce = 1024 // blocks
-	for off < end {
+	for end = fs.nextRecent(f, off, end); off < end; {
 		from, to := span(off, end-off)
 		s, err := fs.sumFile(ino, f)
 		stored, failed := seek(s, from*sumLen, unix.SEEK_DATA, to*sumLen)
@@ -146,6 +159,27 @@ func (fs *files) nextLost(ino Ino, f *file, off, end uint64) uint64 {
 			return max(off, (from+uint64(i))*sumBlock)
 		}
 		off = to * sumBlock
+	}
+	return end
+}
+
+// nextRecent is nextLost for checksums that are not stored yet.
+func (fs *files) nextRecent(f *file, off, end uint64) uint64 {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	note := func(block uint64, sum uint32) {
+		if sum != 0 && sum != sumOfZeros && block >= off/sumBlock {
+			end = min(end, max(off, block*sumBlock))
+		}
+	}
+	if end > off+uint64(len(f.recent))*sumBlock { // whichever takes fewer steps
+		for block, sum := range f.recent {
+			note(block, sum)
+		}
+		return end
+	}
+	for block := off / sumBlock; block*sumBlock < end; block++ {
+		note(block, f.recent[block])
 	}
 	return end
 }

@@ -76,6 +76,7 @@ func TestLostDataIsNoHole(t *testing.T) {
 	for name, lose := range map[string]func(path string) error{
 		"removed":   os.Remove,
 		"emptied":   func(path string) error { return os.Truncate(path, 0) },
+		"in use":    func(path string) error { return os.Truncate(path, 0) },
 		"cut short": func(path string) error { return os.Truncate(path, 16*mib+5) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -83,11 +84,16 @@ func TestLostDataIsNoHole(t *testing.T) {
 			v := open(t, dir, Options{})
 			ino := create(t, v, "f")
 			put(t, v, ino, 16*mib, bytes.Repeat([]byte{1}, mib))
-			if err := errors.Join(v.Close(), lose(v.files.path(ino))); err != nil {
+			if name != "in use" { // else its checksums are only in memory
+				if err := v.Close(); err != nil {
+					t.Fatal(err)
+				}
+				v = open(t, dir, Options{})
+			}
+			defer v.Close()
+			if err := lose(v.files.path(ino)); err != nil {
 				t.Fatal(err)
 			}
-			v = open(t, dir, Options{})
-			defer v.Close()
 			data, a, err := v.Seek(ino, 0, false)
 			hole, _, failed := v.Seek(ino, 16*mib, true)
 			if err := errors.Join(err, failed); data != 16*mib || hole != 17*mib || v.Used(a) == 0 || err != nil {
