@@ -95,6 +95,19 @@ func (v *Service) authorize(peer, identity string) error {
 	return nil
 }
 
+// reconnectForWriter closes the connection of this node's mount once for each task that is the volume's only writer. The
+// server fences the previous writer when it admits the next connection.
+func (v *Service) reconnectForWriter(snap *state.Snapshot, identity string) {
+	for _, c := range claims(snap, identity, v.Node.ID) {
+		if !c.OneWriter {
+			continue
+		}
+		if last, _ := v.writers.Swap(identity, c.Task); last != c.Task {
+			v.tunnel.Disconnect(identity)
+		}
+	}
+}
+
 // watchWriters has previous writers fenced when the next one is placed on a node that is connected already, until ctx
 // ends. Nodes of older releases do not connect again for it, and one with a writer of another app may be admitted with an
 // old state. That is done once for each task, because a fence also ends mounts that are only between two tasks.

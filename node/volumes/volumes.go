@@ -53,6 +53,7 @@ type Service struct {
 	warned   sync.Map // identity -> the epoch for which replace has logged why copies cannot take over
 
 	mountLocks sync.Map // identity -> *sync.Mutex, see lockMount
+	writers    sync.Map // identity -> id of the last task here that was its only writer
 
 	mounting   singleflight.Group // of other NFS servers
 	unmounting sync.Mutex         // held while unused ones are unmounted
@@ -165,9 +166,7 @@ func (v *Service) Mount(ctx context.Context, name string) (string, error) {
 	}
 	spec := v.spec(vol.Identity())
 	defer v.lockMount(spec.Volume)()
-	if _, onlyWriter := claimed(snap, spec.Volume, v.Node.ID); onlyWriter {
-		v.tunnel.Disconnect(spec.Volume) // the server fences the previous writer when it admits the next connection
-	}
+	v.reconnectForWriter(snap, spec.Volume)
 	if err := mount.Mount(ctx, spec); err != nil {
 		fix := "the node that serves it must be alive; see which one it is: appliance volumes"
 		if env, n := state.Environments.Get(snap, vol.Env), state.Nodes.Get(snap, v.Node.ID); env != nil && n != nil && !env.Selects(n) {
@@ -364,6 +363,7 @@ func (v *Service) unmountUnused(ctx context.Context, m mount.Spec) error {
 			}
 		}
 	}
+	v.writers.Delete(m.Volume)
 	return mount.Unmount(ctx, v.stateDir(), m.Target)
 }
 
