@@ -144,7 +144,7 @@ bench-volumes: test-deps ## compare volumes with a directory, and those with cop
 bench-vip: test-deps ## compare losses, planned moves and false takeovers of the virtual address with keepalived; fails if a target is missed (root; VIP_FOR=1h)
 	$(ROOT) env CI=true "PATH=$$PATH" "VIP_FOR=$(VIP_FOR)" go test ./lb/vip -run '^$$' -bench . -benchtime 1x -timeout 3h
 
-VM_DEPS := qemu-system-x86 qemu-utils debootstrap e2fsprogs openssh-client iproute2
+VM_DEPS := qemu-system-x86 qemu-utils mmdebstrap e2fsprogs openssh-client iproute2
 
 vm-binaries: build
 	$(call install,$(VM_DEPS))

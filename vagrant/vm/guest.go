@@ -19,7 +19,7 @@ const (
 	network   = "192.168.57."
 	packages  = "systemd-sysv,udev,kmod,dbus,iproute2,openssh-server,linux-image-cloud-amd64,nfs-ganesha,nfs-ganesha-vfs"
 	// programs are what the bench runs on volumes.
-	programs = "git npm php-cli postgresql-15"
+	programs = "git,npm,php-cli,postgresql-15"
 	// cluster is the part in the lab: masters, and an agent without the kernel's NFS client.
 	cluster = `name: demo
 network: 192.168.57.0/24
@@ -32,7 +32,7 @@ machines:
   - {name: ms1, role: agent, address: 192.168.57.21, memory: 1024, cpus: 1}
 `
 	// Without these, an emulated processor spends most of its time on the clock and on mitigations.
-	kernelArgs = "root=/dev/vda rw quiet console=ttyS0 net.ifnames=0 mitigations=off tsc=reliable nowatchdog audit=0"
+	kernelArgs = "root=/dev/vda rw quiet console=ttyS0 net.ifnames=0 mitigations=off tsc=reliable nowatchdog audit=0 cryptomgr.notests"
 )
 
 func (t *test) lab() string             { return filepath.Join(t.dir, "lab") }
@@ -40,11 +40,11 @@ func (t *test) file(name string) string { return filepath.Join(t.dir, name) }
 
 // image makes the disk that all machines begin with, unless it is there.
 func (t *test) image(ctx context.Context) error {
-	more := ""
+	wanted := packages
 	if t.bench {
-		more = programs
+		wanted += "," + programs
 	}
-	if made, err := os.ReadFile(t.file("packages")); err == nil && string(made) == packages+more {
+	if made, err := os.ReadFile(t.file("packages")); err == nil && string(made) == wanted {
 		return nil
 	}
 	root := t.file("root")
@@ -52,13 +52,9 @@ func (t *test) image(ctx context.Context) error {
 		return err
 	}
 	const script = `set -e
-debootstrap --variant=minbase --include=$2 bookworm $1/root
-if [ -n "$3" ]; then # debootstrap cannot resolve the dependencies of npm
-	printf '#!/bin/sh\nexit 101\n' | install /dev/stdin $1/root/usr/sbin/policy-rc.d
-	echo create_main_cluster=false | install -D -m 644 /dev/stdin $1/root/etc/postgresql-common/createcluster.d/none.conf
-	unshare --mount sh -ec 'mount -t proc proc $0/proc; export DEBIAN_FRONTEND=noninteractive
-		chroot $0 apt-get -q update; chroot $0 apt-get -qy --no-install-recommends install $1' $1/root "$3"
-fi
+mmdebstrap --variant=minbase --include=$2 --dpkgopt=force-unsafe-io \
+	--setup-hook='echo create_main_cluster=false | install -D -m 644 /dev/stdin $1/etc/postgresql-common/createcluster.d/none.conf' \
+	bookworm $1/root
 ssh-keygen -q -t ed25519 -N '' -f $1/key
 install -D -m 600 $1/key.pub $1/root/root/.ssh/authorized_keys
 mkdir -p $1/root/vagrant
@@ -72,8 +68,8 @@ truncate -s 6G $1/debian.new
 mke2fs -q -F -t ext4 -d $1/root $1/debian.new
 mv $1/debian.new $1/debian.img
 rm -rf $1/root
-printf %s "$2$3" >$1/packages`
-	_, err := output(ctx, "sh", "-c", script, "sh", t.dir, packages, more)
+printf %s "$2" >$1/packages`
+	_, err := output(ctx, "sh", "-c", script, "sh", t.dir, wanted)
 	if err == nil {
 		t.say("Debian 12 installed in a disk image")
 	}
@@ -155,9 +151,15 @@ func (g *guest) start() error {
 	}
 	defer console.Close()
 	disk := func(file, options string) string { return "file=" + g.t.file(file) + ",if=virtio," + options }
-	g.qemu = exec.Command("nsenter", "--net="+g.namespace, "qemu-system-x86_64", "-accel", "tcg", "-cpu", "max", "-m", "1536", "-nographic", "-no-reboot",
-		"-kernel", g.t.file("vmlinuz"), "-initrd", g.t.file("initrd"),
-		"-append", fmt.Sprintf("%s systemd.hostname=%s ip=%s::%s1:255.255.255.0:%s:eth0:off", kernelArgs, g.name, g.address, network, g.name),
+	cpu, args := "max", kernelArgs
+	if !g.t.bench { // whose ratios would change
+		// QEMU is slow with vector instructions, with code at new addresses, and with switches of processes, of which
+		// precise timers cause many.
+		cpu, args = "qemu64,+rdrand,-svm", args+" norandmaps highres=off"
+	}
+	g.qemu = exec.Command("nsenter", "--net="+g.namespace, "qemu-system-x86_64", "-accel", "tcg", "-cpu", cpu, "-m", "1536", "-no-reboot",
+		"-nodefaults", "-display", "none", "-serial", "stdio", "-kernel", g.t.file("vmlinuz"), "-initrd", g.t.file("initrd"),
+		"-append", fmt.Sprintf("%s systemd.hostname=%s ip=%s::%s1:255.255.255.0:%s:eth0:off", args, g.name, g.address, network, g.name),
 		"-drive", disk(g.name+".qcow2", "cache=unsafe"), "-drive", disk("share.img", "format=raw,readonly=on"),
 		"-netdev", "tap,id=net,script=no,downscript=no,ifname="+g.name, "-device", "virtio-net-pci,netdev=net,mac=52:54:00:00:00:"+g.address[len(g.address)-2:])
 	g.qemu.Stdout, g.qemu.Stderr = console, console
@@ -199,5 +201,6 @@ func (g *guest) run(ctx context.Context, command string) (string, error) {
 // login returns the arguments of ssh(1) for a shell command.
 func (g *guest) login(command string) []string {
 	return []string{"-q", "-F", "none", "-i", g.t.file("key"), "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null",
+		"-o", "KexAlgorithms=curve25519-sha256", // the default takes much longer in a guest
 		"-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=20", "root@" + g.address, command}
 }

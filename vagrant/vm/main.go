@@ -64,7 +64,7 @@ func (t *test) say(format string, args ...any) {
 }
 
 // run starts everything. While one machine tests the kernel's NFS client alone, the other one is a
-// cluster of its own; then both join the one in the lab.
+// cluster of its own; then both join the one in the lab. Tests of FUSE are divided so that neither waits long.
 func (t *test) run(ctx context.Context) error {
 	if err := t.image(ctx); err != nil {
 		return fmt.Errorf("disk image: %w", err)
@@ -82,13 +82,8 @@ func (t *test) run(ctx context.Context) error {
 		return err
 	}
 	vm1, vm2 := t.guests[0], t.guests[1]
-	if err := both(func() error { return t.fuseClient(ctx, vm1) }, func() error { return t.sizedVolumes(ctx, vm2) }); err != nil {
-		return err
-	}
-	if err := both(func() error { return t.kernelClient(ctx, vm1) }, func() error { return t.firstMaster(ctx, vm2) }); err != nil {
-		return err
-	}
-	if err := both(func() error { return t.join(ctx, vm1) }, func() error { return t.join(ctx, vm2) }); err != nil {
+	if err := both(vm1.inTurn(ctx, t.fuseClient("files and locks", fileTests), t.kernelClient, t.join),
+		vm2.inTurn(ctx, t.fuseClient("the cache", cacheTests), t.sizedVolumes, t.firstMaster, t.join)); err != nil {
 		return err
 	}
 	if err := t.deploy(ctx); err != nil {
@@ -97,7 +92,22 @@ func (t *test) run(ctx context.Context) error {
 	if err := t.hammer(ctx); err != nil {
 		return err
 	}
-	return t.reboot(ctx, vm1)
+	return both(vm1.inTurn(ctx, t.reboot), vm2.inTurn(ctx, t.fuseClient("signals and rare calls", signalTests)))
+}
+
+// part is a part of the test that needs one machine.
+type part func(context.Context, *guest) error
+
+// inTurn returns a function that runs parts of the test on the machine, until one fails.
+func (g *guest) inTurn(ctx context.Context, parts ...part) func() error {
+	return func() error {
+		for _, run := range parts {
+			if err := run(ctx, g); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
 }
 
 func both(a, b func() error) error {

@@ -28,18 +28,26 @@ func (t *test) kernelClient(ctx context.Context, g *guest) error {
 	return nil
 }
 
-// fuseClient runs some of them with FUSE, whose features and messages depend on the kernel's version.
-func (t *test) fuseClient(ctx context.Context, g *guest) error {
-	const some = "TestPOSIX|TestAnyNameIsUsable|TestCallsWithoutARequestOfTheirOwn|TestKillWhileServerAway|TestSignalsEndAWriterWhileServerAway|" +
-		"TestFollowingWhatAnotherHostAppends|TestEndOfAFileUnderALock|TestAnotherHostCutsWhatWasWritten|TestWritesToAFileThatAnotherHostExtends|Test.*Privileges|" +
-		"TestAnotherHostRewritesWhatIsRead|TestLockDropsThePagesOfADirectFile|TestWriteIsReadBackWhileAppendersCome|TestRemovedWhileOpen|" +
+// These also run with FUSE, whose features and messages depend on the kernel's version.
+const (
+	fileTests   = "TestPOSIX"
+	signalTests = "TestHugeSparseFile|TestAnyNameIsUsable|TestCallsWithoutARequestOfTheirOwn|TestKillWhileServerAway|" +
+		"TestSignalsEndAWriterWhileServerAway|Test.*Privileges|TestRemovedWhileOpen"
+	cacheTests = "TestFollowingWhatAnotherHostAppends|TestEndOfAFileUnderALock|TestAnotherHostCutsWhatWasWritten|TestWritesToAFileThatAnotherHostExtends|" +
+		"TestAnotherHostRewritesWhatIsRead|TestLockDropsThePagesOfADirectFile|TestWriteIsReadBackWhileAppendersCome|" +
 		"TestDataIsCachedWhileNoOtherHostWrites|TestCachedDataFollowsAnUnexpectedWrite|TestWriteIsReadBackWhileItsPageIsDroppedAndRead"
-	out, err := g.run(ctx, "cd /tmp && CI=true /vagrant/bin/mount.test -test.v -test.timeout 10m -test.parallel 1 -test.run '^("+some+")$'")
-	if err != nil {
-		return fmt.Errorf("tests of FUSE: %w", err)
+)
+
+// fuseClient returns the part that runs some tests with FUSE.
+func (t *test) fuseClient(subject, names string) part {
+	return func(ctx context.Context, g *guest) error {
+		out, err := g.run(ctx, "cd /tmp && CI=true /vagrant/bin/mount.test -test.v -test.timeout 10m -test.parallel 1 -test.run '^("+names+")$'")
+		if err != nil {
+			return fmt.Errorf("tests of FUSE: %w", err)
+		}
+		t.say("%s: FUSE passes %d tests of %s", g.name, strings.Count(out, "--- PASS"), subject)
+		return nil
 	}
-	t.say("%s: FUSE passes %d tests of files, locks and signals", g.name, strings.Count(out, "--- PASS"))
-	return nil
 }
 
 // sizedVolumes runs the tests of loopfs with all capabilities, which root lacks in containers.
