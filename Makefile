@@ -154,7 +154,7 @@ vm-binaries: build
 	$(STATIC) -o bin/vm/hammer ./vagrant/vm/hammer
 	$(STATIC) -o bin/vm-test ./vagrant/vm
 
-vm-test: vm-binaries ## boot Debian in virtual machines: systemd, provisioning, backups at fixed times, the kernel's NFS client (root; 9 to 27 minutes)
+vm-test: vm-binaries ## boot Debian in virtual machines: systemd, provisioning, backups at fixed times, the kernel's NFS client (root; about 15 minutes)
 	$(ROOT) bin/vm-test test bin/vm-disks
 
 bench-kernel: vm-binaries ## compare a volume with NFS-Ganesha, both mounted by the kernel of a virtual machine (root; 18 to 35 minutes)
