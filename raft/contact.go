@@ -20,6 +20,9 @@ const (
 	gapMemory = 30 * time.Second
 	gapFactor = 3
 	gapsKept  = 8
+	// overlapMemory is how long a vote counts that overlaps the longest gap. A node that is cut off asks for votes again and
+	// again, and gets all answers when it is back. Overload begins like that, too, but has caused more gaps by then.
+	overlapMemory = 2 * time.Second
 	// maxContactTimeout bounds the contact timeout.
 	maxContactTimeout = 10 * time.Second
 )
@@ -73,7 +76,7 @@ func (c *contact) observe(now, last time.Time, term uint64, leads bool) {
 	defer c.mu.Unlock()
 	ran := min(now.Sub(c.checked), max(c.pause, contactCheck)+contactCheck)
 	c.checked = now
-	c.gaps = slices.DeleteFunc(c.gaps, func(g gap) bool { return now.Sub(g.end) > gapMemory })
+	c.forget(now)
 	if c.term != term {
 		c.term, c.termBegan = term, now
 	}
@@ -88,6 +91,18 @@ func (c *contact) observe(now, last time.Time, term uint64, leads bool) {
 		c.addGap(gap{duration: duration{now, c.silent}})
 	}
 	c.last, c.lastTerm, c.silent = last, term, min(c.silent+ran, now.Sub(last))
+}
+
+// forget removes the gaps that count no longer. It is called under the lock.
+func (c *contact) forget(now time.Time) {
+	if len(c.gaps) == 0 {
+		return
+	}
+	longest := c.gaps[0]
+	c.gaps = slices.DeleteFunc(c.gaps, func(g gap) bool {
+		overlaps := g.vote && g != longest && g.began().Before(longest.end) && longest.began().Before(g.end)
+		return now.Sub(g.end) > gapMemory || overlaps && now.Sub(g.end) > overlapMemory
+	})
 }
 
 // addGap keeps the longest gaps. It is called under the lock. When a link works again, several messages end the same

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"context"
-	"log/slog"
 	"testing"
 	"time"
 
@@ -20,33 +19,17 @@ func TestMastersThatRunLateKeepTheirLeader(t *testing.T) {
 	for _, by := range []time.Duration{time.Second, 300 * time.Millisecond} {
 		t.Run(by.String(), func(t *testing.T) {
 			t.Parallel()
-			dir := scratch(t)
-			if leak := bubble(t, func() { runOverloaded(t, 1, dir, by) }); leak != nil {
-				t.Error(leak)
-			}
+			withSettledCluster(t, 1, func(ctx context.Context, c *cluster) { runOverloaded(ctx, t, c, by) })
 		})
 	}
 }
 
-func runOverloaded(t *testing.T, seed uint64, dir string, by time.Duration) {
+func runOverloaded(ctx context.Context, t *testing.T, c *cluster, by time.Duration) {
 	const (
 		learn   = time.Minute // the first delays look like the failure of the leader
 		changes = 2           // of the leader, at most, in that time
 		keep    = 2 * time.Minute
 	)
-	c := newCluster(seed, dir, slog.New(slog.DiscardHandler), func(string) {}, t.Errorf)
-	defer c.stop()
-	if err := c.up(); err != nil {
-		t.Error(err)
-		return
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), maxTime)
-	defer cancel()
-	if err := setUp(ctx, c); err != nil {
-		t.Error(err)
-		return
-	}
-	sleep.For(ctx, 3*time.Second)
 	begun := c.terms.Load()
 	for _, m := range c.machines {
 		c.net.Overload(m.name, by)
