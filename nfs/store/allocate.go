@@ -89,8 +89,8 @@ func (v *Volume) punch(ino Ino, f *file, size, off, end uint64) (next uint64, er
 		return end, v.stopAfter(err)
 	}
 	end = min(end, TrimEnd(from, to))
-	wait, err := v.guard(ino, f, from, end-from)
-	if err == nil {
+	if _, err = v.guard(ino, f, from, end-from); err == nil {
+		const wait = true // else a crash may leave a hole without a record, and the repeated call logs nothing for copies
 		_, _, err = v.writeGuarded([]*Record{{Op: OpWrite, Ino: ino, Off: from, Data: zeros[:end-from]}}, f, true, wait)
 	}
 	if err == nil {

@@ -6,6 +6,8 @@ import (
 	"math"
 	"syscall"
 	"testing"
+
+	"appliance/nfs/proto"
 )
 
 func TestDiskSpaceIsReservedAndFreed(t *testing.T) {
@@ -74,5 +76,38 @@ func TestHolesAreNotLoggedAsZeros(t *testing.T) {
 	}
 	if _, err := v.Deallocate(ino, 0, 8<<20); err != nil || v.wal.size() > 1<<20 {
 		t.Errorf("%d bytes of log, %v", v.wal.size(), err)
+	}
+}
+
+// The block has changed since the checkpoint, so a write to it need not wait for the log, and a replay does not fill it.
+func TestPunchThatIsRepeatedAfterACrashReachesCopies(t *testing.T) {
+	v := open(t, t.TempDir(), Options{})
+	ino := create(t, v, "f")
+	put(t, v, ino, 0, bytes.Repeat([]byte{1}, sumBlock))
+	if err := v.Checkpoint(); err != nil {
+		t.Fatal(err)
+	}
+	for _, size := range []uint64{100, sumBlock} {
+		lsn, err := v.SetAttr(ino, proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: size}, Origin{})
+		if err := errors.Join(err, v.Wait(lsn)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	copied := copyOf(t, v)
+	defer copied.Close()
+	if _, err := v.Deallocate(ino, 0, sumBlock); err != nil {
+		t.Fatal(err)
+	}
+	crash(v)
+	v = open(t, v.dir, Options{})
+	defer v.Close()
+	_, err := v.Deallocate(ino, 0, sumBlock)
+	if err := errors.Join(err, ship(v, copied)); err != nil {
+		t.Fatal(err)
+	}
+	for name, v := range map[string]*Volume{"primary": v, "copy": copied} {
+		if !bytes.Equal(content(t, v, ino), zeroBlock[:]) {
+			t.Errorf("the %s has data in the hole", name)
+		}
 	}
 }
