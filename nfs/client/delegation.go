@@ -79,17 +79,12 @@ type delegation struct {
 	data   *ring                // what the changes write
 	kept   uint64               // end of the data that is being written; guarded by writing
 	moved  chan struct{}        // closed when the server has executed changes
-	used   map[store.Ino]uint64 // disk space of sparse files
+	used   map[store.Ino]*space // disk space of sparse files
 	habits map[string]steps     // of files that were created, by name
 
 	gathering  time.Time // when the first change was made that has not been sent
 	extensible bool      // the last change is a write that was never sent, also not before a restart of the server
 }
-
-// block is the unit in which disk space is counted.
-const block = 4096
-
-func blocks(n uint64) uint64 { return (n + block - 1) &^ (block - 1) }
 
 type change struct {
 	no  uint32
@@ -216,7 +211,7 @@ type grant struct {
 	last                uint32 // it is durable
 	volume              []byte
 	maxBytes, tableSize uint64
-	used                map[store.Ino]uint64
+	used                map[store.Ino]*space
 	refused             uint32 // the last change that was refused, if hasRefused
 	hasRefused          bool
 }
@@ -230,9 +225,10 @@ func (d *delegation) ask(client uint64, how uint32) (g grant, err error) {
 	if err != nil || how == proto.DelegateProbe {
 		return g, err
 	}
-	g = grant{last: r.U32(), volume: slices.Clone(r.Fixed(16)), maxBytes: r.U64(), tableSize: r.U64(), used: map[store.Ino]uint64{}}
+	g = grant{last: r.U32(), volume: slices.Clone(r.Fixed(16)), maxBytes: r.U64(), tableSize: r.U64(), used: map[store.Ino]*space{}}
 	for n := r.Count(proto.MaxSparse, 16); n > 0; n-- {
-		g.used[store.Ino(r.U64())] = r.U64()
+		ino, used := store.Ino(r.U64()), r.U64()
+		g.used[ino] = &space{used, used}
 	}
 	if g.hasRefused = r.Len() > 0; g.hasRefused {
 		g.refused = r.U32()

@@ -20,15 +20,17 @@ func inode(fh []byte) store.Ino {
 	return store.Ino(binary.BigEndian.Uint64(fh[len(fh)-8:]))
 }
 
-func (d *delegation) attr(a store.Attr) proto.Attr {
+// attr converts attributes. For a file with holes it may wait for the server.
+func (d *delegation) attr(by Caller, a store.Attr) proto.Attr {
+	d.recount(by, a.Ino, a.Size)
 	fh := binary.BigEndian.AppendUint64(append(make([]byte, 0, len(d.volume)+8), d.volume...), uint64(a.Ino))
 	return proto.Attr{Type: a.Kind, Change: a.Change, Size: a.Size, Fileid: uint64(a.Ino), FH: fh, Mode: a.Mode, Nlink: a.Nlink,
 		UID: a.UID, GID: a.GID, Major: a.Major, Minor: a.Minor, Used: d.usedBy(a.Ino, a.Size), Atime: a.Atime, Mtime: a.Mtime, Ctime: a.Ctime}
 }
 
-func (d *delegation) getattr(fh []byte) (proto.Attr, error) {
+func (d *delegation) getattr(by Caller, fh []byte) (proto.Attr, error) {
 	a, err := d.tree.Attr(inode(fh))
-	return d.attr(a), err
+	return d.attr(by, a), err
 }
 
 func (d *delegation) setattr(by Caller, fh []byte, set proto.SetAttr) (proto.Attr, error) {
@@ -37,7 +39,7 @@ func (d *delegation) setattr(by Caller, fh []byte, set proto.SetAttr) (proto.Att
 	}
 	if !set.Mask.Has(proto.AttrSize) {
 		a, err := d.tree.SetAttr(inode(fh), set)
-		return d.attr(a), err
+		return d.attr(by, a), err
 	}
 	old, err := d.tree.Attr(inode(fh))
 	if err != nil {
@@ -49,17 +51,17 @@ func (d *delegation) setattr(by Caller, fh []byte, set proto.SetAttr) (proto.Att
 		err = d.settle(by, a.Ino)
 		d.c.synced.remove(a.Ino)
 	}
-	return d.attr(a), err
+	return d.attr(by, a), err
 }
 
-func (d *delegation) lookup(dir []byte, name string) (proto.Attr, error) {
+func (d *delegation) lookup(by Caller, dir []byte, name string) (proto.Attr, error) {
 	a, _, err := d.tree.Lookup(inode(dir), name)
-	return d.attr(a), err
+	return d.attr(by, a), err
 }
 
 func (d *delegation) makeNode(by Caller, dir []byte, name string, n Node, set proto.SetAttr) (proto.Attr, error) {
 	a, err := d.newInode(by, dir, name, store.Record{Kind: n.Kind, Target: n.Target, Major: n.Major, Minor: n.Minor, Set: set})
-	return d.attr(a), err
+	return d.attr(by, a), err
 }
 
 func (d *delegation) newInode(by Caller, dir []byte, name string, r store.Record) (store.Attr, error) {
@@ -112,7 +114,7 @@ func (d *delegation) link(by Caller, fh, dir []byte, name string) (proto.Attr, e
 	if _, err := d.tree.Link(inode(fh), inode(dir), name, store.Origin{}); err != nil {
 		return proto.Attr{}, err
 	}
-	return d.getattr(fh)
+	return d.getattr(by, fh)
 }
 
 // readdirEntries is the number of entries in one part of a directory listing.
@@ -158,7 +160,7 @@ func (d *delegation) create(by Caller, dir []byte, name string, set proto.SetAtt
 			err = uerr
 		}
 	}()
-	out = d.attr(a)
+	out = d.attr(by, a)
 	if !created && set.Mask.Has(proto.AttrSize) {
 		if out, err = d.setattr(by, out.FH, proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}); err != nil {
 			return nil, out, err
@@ -236,7 +238,9 @@ func (d *delegation) queueWrite(by Caller, f *File, off uint64, data []byte) err
 	if off == proto.AppendOffset {
 		off = old.Size
 	}
-	d.resized(old.Ino, old.Size, off, uint64(len(data)))
+	if len(data) > 0 {
+		d.resized(old.Ino, old.Size, off, uint64(len(data)))
+	}
 	return nil
 }
 

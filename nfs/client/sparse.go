@@ -71,7 +71,7 @@ func (f *File) seek(by Caller, off uint64, hole bool) (uint64, error) {
 
 // allocate reserves no disk space: a volume is delegated only while there is plenty.
 func (d *delegation) allocate(by Caller, f *File, size uint64) error {
-	a, err := d.getattr(f.fh)
+	a, err := d.tree.Attr(store.Ino(f.fileid))
 	if err == nil && a.Size < size {
 		_, err = d.setattr(by, f.fh, proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: size})
 	}
@@ -80,12 +80,13 @@ func (d *delegation) allocate(by Caller, f *File, size uint64) error {
 
 // deallocate is File.deallocate. It writes zeros and trims them, so it is ordered and repeated like all other changes.
 func (d *delegation) deallocate(by Caller, f *File, off, end uint64) (next uint64, err error) {
-	a, err := d.getattr(f.fh)
+	ino := store.Ino(f.fileid)
+	a, err := d.tree.Attr(ino)
 	if err != nil || off >= a.Size {
 		return end, err
 	}
 	end = min(end, a.Size)
-	from, to, _, err := d.extent(by, f, off, end)
+	from, to, _, err := d.extent(by, ino, off, end)
 	if err != nil || from >= end {
 		return end, err
 	}
@@ -96,43 +97,30 @@ func (d *delegation) deallocate(by Caller, f *File, off, end uint64) (next uint6
 	if err := d.write(by, f, from, zeros); err != nil {
 		return 0, err
 	}
-	if err := d.tree.Trim(store.Ino(f.fileid), from, end-from); err != nil {
+	if err := d.tree.Trim(ino, from, end-from); err != nil {
 		return 0, err
 	}
-	return end, d.recount(by, f, a.Size)
-}
-
-// recount gets the disk space of a file from the server, size > 0.
-func (d *delegation) recount(by Caller, f *File, size uint64) error {
-	ino := store.Ino(f.fileid)
-	d.mu.Lock()
-	d.used[ino] = blocks(size)
-	d.mu.Unlock()
-	_, _, used, err := d.extent(by, f, 0, 0)
-	if err == nil {
-		d.mu.Lock()
-		d.used[ino] += used - blocks(size) // a map may have been written meanwhile
-		d.mu.Unlock()
-	}
-	return err
+	d.punched(ino, a.Size)
+	return end, nil
 }
 
 // seek asks the server only about files that may have holes: grep(1) looks for one in each large file.
 func (d *delegation) seek(by Caller, f *File, off uint64, hole bool) (uint64, error) {
+	ino := store.Ino(f.fileid)
 	d.mu.Lock()
-	_, sparse := d.used[store.Ino(f.fileid)]
+	_, sparse := d.used[ino]
 	d.mu.Unlock()
 	if !sparse {
 		return 0, proto.ErrNotSupp
 	}
 	if hole {
-		from, to, _, err := d.extent(by, f, off, off+1)
+		from, to, _, err := d.extent(by, ino, off, off+1)
 		if from > off {
 			to = off
 		}
 		return to, err
 	}
-	from, to, _, err := d.extent(by, f, off, math.MaxInt64)
+	from, to, _, err := d.extent(by, ino, off, math.MaxInt64)
 	if err == nil && from == to {
 		err = syscall.ENXIO
 	}
@@ -140,10 +128,10 @@ func (d *delegation) seek(by Caller, f *File, off uint64, hole bool) (uint64, er
 }
 
 // extent returns the results of store.Volume.Extent and Used after all changes until now.
-func (d *delegation) extent(by Caller, f *File, off, end uint64) (from, to, used uint64, err error) {
+func (d *delegation) extent(by Caller, ino store.Ino, off, end uint64) (from, to, used uint64, err error) {
 	last := d.sendAll()
 	r, err := d.request(by, proto.ProcExtent, func(o *ops) {
-		o.e.U64(f.fileid)
+		o.e.U64(uint64(ino))
 		o.e.U64(off)
 		o.e.U64(end)
 		o.e.U32(last)
@@ -155,34 +143,4 @@ func (d *delegation) extent(by Caller, f *File, off, end uint64) (from, to, used
 		return 0, 0, 0, err
 	}
 	return r.U64(), r.U64(), r.U64(), r.Err()
-}
-
-// resized counts the disk space of a file whose size was old, and that has got n bytes at off. Blocks that are
-// written twice count twice.
-func (d *delegation) resized(ino store.Ino, old, off, n uint64) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	used, sparse := d.used[ino]
-	switch {
-	case n == 0 && off == 0:
-		delete(d.used, ino)
-	case n == 0 && off < old:
-		if sparse {
-			d.used[ino] = min(used, blocks(off))
-		}
-	case sparse:
-		d.used[ino] = used + blocks(n)
-	case off > blocks(old):
-		d.used[ino] = blocks(old) + blocks(n)
-	}
-}
-
-// usedBy returns the disk space of a file.
-func (d *delegation) usedBy(ino store.Ino, size uint64) uint64 {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if used, sparse := d.used[ino]; sparse {
-		return min(used, blocks(size))
-	}
-	return blocks(size)
 }

@@ -17,7 +17,7 @@ import (
 // withFiles returns a delegation with two empty files, all of whose changes have been sent.
 func withFiles(t *testing.T) (d *delegation, files []*File) {
 	d = newDelegation(t)
-	d.used, d.filled = map[store.Ino]uint64{}, make(chan struct{}, 1)
+	d.used, d.filled = map[store.Ino]*space{}, make(chan struct{}, 1)
 	t.Cleanup(func() { d.c.cancel(); _ = unix.Munmap(d.data.buf) })
 	for _, name := range []string{"a", "b"} {
 		a, _, err := d.tree.Open(store.Root, name, store.Record{}, true)

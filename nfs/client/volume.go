@@ -47,7 +47,7 @@ func do0(c *Client, by Caller, own func(*delegation) error, shared func() error)
 
 // Getattr returns a file's attributes; a nil handle is the root.
 func (c *Client) Getattr(by Caller, fh []byte) (proto.Attr, error) {
-	return do1(c, by, func(d *delegation) (proto.Attr, error) { return d.getattr(fh) },
+	return do1(c, by, func(d *delegation) (proto.Attr, error) { return d.getattr(by, fh) },
 		func() (proto.Attr, error) { return c.getattr(by, fh) })
 }
 
@@ -59,7 +59,7 @@ func (c *Client) Setattr(by Caller, fh []byte, f *File, set proto.SetAttr) (prot
 
 // Lookup returns the attributes of dir/name.
 func (c *Client) Lookup(by Caller, dir []byte, name string) (proto.Attr, error) {
-	return do1(c, by, func(d *delegation) (proto.Attr, error) { return d.lookup(dir, name) },
+	return do1(c, by, func(d *delegation) (proto.Attr, error) { return d.lookup(by, dir, name) },
 		func() (proto.Attr, error) { return c.lookup(by, dir, name) })
 }
 

@@ -179,3 +179,31 @@ func TestDataOfAMapIsInNoHole(t *testing.T) {
 		}
 	})
 }
+
+// cp and tar look for holes only if a file has fewer blocks than its size needs.
+func TestBlocksOfASparseFile(t *testing.T) {
+	const write = "dd if=/dev/urandom of=f conv=notrunc status=none "
+	aloneAndShared(t, func(t *testing.T, dir string) {
+		for name, script := range map[string]string{ // each leaves 1 MiB of data
+			"small writes":  write + "bs=512 count=2048",
+			"small appends": write + "bs=512 count=2048 seek=16384",
+			"across blocks": "for i in $(seq 0 2 254); do " + write + "bs=2 count=1 oflag=seek_bytes seek=$((i * 4096 + 4095)); done",
+			"overwritten":   "for i in $(seq 9); do " + write + "bs=1M count=1; done",
+			"cut":           write + "bs=1M count=5 seek=3; truncate -s 4M f",
+			"punched":       write + "bs=1M count=8; fallocate -p -l 7M f",
+			"extracted":     write + "bs=1M count=1; tar -Scf f.tar f; tar -xf f.tar",
+			"linked":        write + "bs=512 count=2048; ln -f f g",
+		} {
+			cmd := exec.Command("sh", "-ec", "rm -f f; truncate -s 8M f; "+script)
+			cmd.Dir = dir
+			if out, err := cmd.CombinedOutput(); err != nil {
+				t.Fatalf("%s: %v: %s", name, err, out)
+			}
+			var st unix.Stat_t
+			must(t, unix.Stat(dir+"/f", &st))
+			if used := st.Blocks * 512; used < 1<<20 || used > 1<<20+64<<10 {
+				t.Errorf("%s: %d bytes on disk", name, used)
+			}
+		}
+	})
+}

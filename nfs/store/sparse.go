@@ -11,14 +11,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maybeSparse is the size from which on Used looks at the data file. Listing a directory must not read
+// MinSparse is the size from which on Used looks at the data file. Listing a directory must not read
 // the disk for each small file.
-const maybeSparse = 1 << 20
+const MinSparse = 1 << 20
 
 // Used returns the disk space of an inode's data, without holes.
 func (v *Volume) Used(a Attr) uint64 {
 	whole := (a.Size + sumBlock - 1) / sumBlock * sumBlock
-	if a.Kind != proto.Reg || a.Size < maybeSparse {
+	if a.Kind != proto.Reg || a.Size < MinSparse {
 		return whole
 	}
 	var st syscall.Stat_t
@@ -53,7 +53,7 @@ func (v *Volume) Sparse(max int) (out []Hole) {
 	v.mu.RLock()
 	var large []Attr
 	for _, n := range v.t.inodes {
-		if n.Kind == proto.Reg && n.Size >= maybeSparse {
+		if n.Kind == proto.Reg && n.Size >= MinSparse {
 			large = append(large, n.Attr)
 		}
 	}
