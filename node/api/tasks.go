@@ -30,11 +30,22 @@ func taskView(snap *state.Snapshot, t *model.Task) TaskView {
 		t = &shown
 	}
 	if t.Unreachable() {
-		shown := *t
-		shown.Status.Message = "its node does not answer; it may still run there"
-		t = &shown
+		t = withoutAnswer(t)
 	}
 	return TaskView{Task: t, NodeName: nodeName(snap, t.Node), Ready: t.Ready(checks), Completed: completed}
+}
+
+// withoutAnswer returns a copy of a task that says that its node does not answer.
+func withoutAnswer(t *model.Task) *model.Task {
+	shown := *t
+	shown.Status.Message = "its node does not answer; it may still run there"
+	return &shown
+}
+
+// onSilentNode reports whether gossip does not hear the node of a task, although the log has not given that up. If the node
+// hangs, that lasts for minutes.
+func (s *Server) onSilentNode(t *model.Task) bool {
+	return t.Node != "" && t.Live() && !t.Unreachable() && !s.Cluster.Alive(t.Node)
 }
 
 func (s *Server) tasks(r *http.Request, snap *state.Snapshot) (any, error) {
@@ -53,6 +64,9 @@ func (s *Server) tasks(r *http.Request, snap *state.Snapshot) (any, error) {
 		}
 		if !q.Has("all") && !t.Live() && !v.Completed {
 			continue
+		}
+		if s.onSilentNode(t) {
+			v.Task = withoutAnswer(v.Task)
 		}
 		out = append(out, v)
 	}

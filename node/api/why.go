@@ -44,6 +44,11 @@ func (s *Server) why(r *http.Request, snap *state.Snapshot) (any, error) {
 // explained returns what the sender of r may know about an app's state.
 func (s *Server) explained(r *http.Request, snap *state.Snapshot, a *model.App) *Why {
 	out := explain(snap, a, time.Now())
+	if nodes := s.silentNodes(snap, a); len(nodes) > 0 && out.Fix == "" {
+		out.Summary += "; that may be out of date: there is no answer from " + strings.Join(nodes, ", ")
+		out.Fix = "find out what is wrong there; instances cannot use cluster volumes while the service on their node is stopped or hangs"
+		out.Next = "appliance doctor"
+	}
 	out.FailedDeployment = s.quoted(r, out.FailedDeployment)
 	if t := state.Tasks.Get(snap, out.Task); t != nil && s.Authorize(r, readApps(a.Env)) == nil {
 		out.Output = LogEnd(r.Context(), s.Cluster, t)
@@ -52,6 +57,17 @@ func (s *Server) explained(r *http.Request, snap *state.Snapshot, a *model.App) 
 		out.Task, out.Output = d.Task, d.Output
 	}
 	return out
+}
+
+// silentNodes returns the sorted names of the nodes with an instance of the app for which onSilentNode holds.
+func (s *Server) silentNodes(snap *state.Snapshot, a *model.App) (names []string) {
+	for t := range state.Tasks.By(snap, "app", a.ID) {
+		if s.onSilentNode(t) {
+			names = append(names, nodeName(snap, t.Node))
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // explain finds out why an app has too few ready instances. It does not read

@@ -88,6 +88,26 @@ func TestWhyAfterARevertHasTheFailedRelease(t *testing.T) {
 	}
 }
 
+func TestInstancesOnASilentNode(t *testing.T) {
+	h := newFixture(t)
+	h.server.Cluster = without{cluster{h}, "id-ms1"}
+	w := h.why(t, func(*model.TaskStatus) {})
+	if !strings.HasSuffix(w.Summary, "no answer from ms1") || w.Next != "appliance doctor" {
+		t.Errorf("%+v", w)
+	}
+	if page := h.page("/ui/app/test/web").Body.String(); !strings.Contains(page, w.Summary) {
+		t.Errorf("the app's page does not say so:\n%s", page)
+	}
+	var tasks []api.TaskView
+	if h.call(t, "GET", "/tasks", "", &tasks); len(tasks) != 1 || !strings.Contains(tasks[0].Status.Message, "does not answer") {
+		t.Errorf("%+v", tasks)
+	}
+	h.server.Cluster = cluster{h}
+	if h.call(t, "GET", "/why?app=/test/web", "", &w); w.Summary != "all instances are ready" {
+		t.Errorf("when the node is back: %+v", w)
+	}
+}
+
 func TestWhyWithUnreachableInstances(t *testing.T) {
 	h := newFixture(t)
 	h.why(t, func(*model.TaskStatus) {})

@@ -13,11 +13,11 @@ func (f Finding) Explained(s sched.ProbeResult) Finding {
 	switch s {
 	case sched.ProcessUnresponsive:
 		f.What = name + " does not answer in time, though its machine responds"
-		f.Why = "its disk hangs, its processors are overloaded, or the service hangs; its apps continue, and new instances start on other nodes"
+		f.Why = "its disk hangs, its processors are overloaded, or the service hangs; its apps continue unless they wait for a cluster volume, and new instances start on other nodes"
 		f.Fix = "on that machine, look for errors of the disk: journalctl -u appliance; dmesg; and for load: top; if there is neither, restart the service: systemctl restart appliance"
 	case sched.ProcessStopped:
 		f.What = "the service on " + name + " does not run"
-		f.Why = "its machine refuses connections; its apps continue, and move to other nodes if this lasts for minutes"
+		f.Why = "its machine refuses connections; its apps continue unless they wait for a cluster volume, and move to other nodes if this lasts for minutes"
 		f.Fix = "on that machine, start it: systemctl start appliance; see why it ended: journalctl -u appliance"
 	case sched.HostUnreachable:
 		f.What = "the machine of " + name + " does not respond at all"
