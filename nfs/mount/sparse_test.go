@@ -191,7 +191,7 @@ func TestBlocksOfASparseFile(t *testing.T) {
 			"overwritten":   "for i in $(seq 9); do " + write + "bs=1M count=1; done",
 			"cut":           write + "bs=1M count=5 seek=3; truncate -s 4M f",
 			"punched":       write + "bs=1M count=8; fallocate -p -l 7M f",
-			"extracted":     write + "bs=1M count=1; tar -Scf f.tar f; tar -xf f.tar",
+			"extracted":     write + "bs=1M count=1 seek=3; tar -Scf f.tar f; tar -xf f.tar",
 			"linked":        write + "bs=512 count=2048; ln -f f g",
 		} {
 			cmd := exec.Command("sh", "-ec", "rm -f f; truncate -s 8M f; "+script)
