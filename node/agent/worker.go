@@ -181,7 +181,7 @@ func message(err error) string {
 
 // temporary reports whether a start may succeed if it is repeated.
 func temporary(err error) bool {
-	for _, final := range []error{runtime.ErrInvalid, runtime.ErrImageNotFound, runtime.ErrCommand, runtime.ErrUnsupported, runtime.ErrNoSpace, errArtifact} {
+	for _, final := range []error{runtime.ErrInvalid, runtime.ErrImageNotFound, runtime.ErrCommand, runtime.ErrMountPoint, runtime.ErrUnsupported, runtime.ErrNoSpace, errArtifact} {
 		if errors.Is(err, final) {
 			return false
 		}

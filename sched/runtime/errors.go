@@ -3,6 +3,7 @@ package runtime
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"syscall"
 )
@@ -27,6 +28,8 @@ var (
 	ErrInvalid = errors.New("invalid container spec")
 	// ErrCommand: the image has no such command, or it is not executable.
 	ErrCommand = errors.New("command cannot be run")
+	// ErrMountPoint: the path of a mount is inside a read-only one, and does not exist there.
+	ErrMountPoint = errors.New("mount point is missing in a read-only volume")
 	// ErrUnavailable: the engine or registry does not answer; retry later.
 	ErrUnavailable = errors.New("runtime unavailable")
 	// ErrUnsupported: this engine cannot do that here.
@@ -72,7 +75,19 @@ var advice = map[error]string{
 	ErrPortInUse:     "stop the program that listens on it, or choose another host port",
 	ErrNoSpace:       "free disk space on the node (appliance doctor shows where) and retry",
 	ErrCommand:       "check the image's entrypoint and the app's cmd or args",
+	ErrMountPoint:    "create that file or directory in the volume, or choose a path outside of it",
 	ErrUnavailable:   "check that the engine runs on this node (appliance doctor)",
+}
+
+var readOnlyMountPoint = regexp.MustCompile(`to rootfs at "(.*?)".*read-only file system`)
+
+// MountPointError returns an ErrMountPoint if the error of runc for the start of a container means that, and else nil.
+func MountPointError(err error, id string) error {
+	m := readOnlyMountPoint.FindStringSubmatch(err.Error())
+	if m == nil {
+		return nil
+	}
+	return Fail(ErrMountPoint, errors.New(m[1]), "start container %s", id)
 }
 
 // Fail builds an Error with the standard advice for its kind.

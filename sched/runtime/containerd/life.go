@@ -65,6 +65,9 @@ func startTask(ctx context.Context, c client.Container, logDir string) error {
 
 // startError recognises errors that runc reports only as text.
 func startError(err error, id string) error {
+	if err := runtime.MountPointError(err, id); err != nil {
+		return err
+	}
 	msg := err.Error()
 	for _, s := range []string{"executable file not found", "no such file or directory", "permission denied", "exec format error", "no command specified"} {
 		if strings.Contains(msg, s) && (strings.Contains(msg, "exec") || strings.Contains(msg, "args")) {

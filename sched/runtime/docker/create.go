@@ -205,6 +205,9 @@ func startError(err error, id string) error {
 	if err == nil {
 		return nil
 	}
+	if err := runtime.MountPointError(err, id); err != nil {
+		return err
+	}
 	msg := err.Error()
 	has := func(words ...string) bool {
 		return slices.ContainsFunc(words, func(w string) bool { return strings.Contains(msg, w) })

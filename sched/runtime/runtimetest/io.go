@@ -32,6 +32,7 @@ var ioTests = map[string]func(*testing.T, *suite){
 	"Mounts":           testMounts,
 	"NestedMounts":     testNestedMounts,
 	"MountMissing":     testMountMissing,
+	"MountPoint":       testMountPoint,
 	"HostnameAndHosts": testHostname,
 	"User":             testUser,
 	"Reattach":         testReattach,
@@ -260,6 +261,23 @@ func testMountMissing(t *testing.T, s *suite) {
 	spec.Mounts = []runtime.Mount{{Source: filepath.Join(Dir(t), "nothing"), Destination: "/data"}}
 	if err := s.rt.Create(ctx(t), spec); !errors.Is(err, runtime.ErrInvalid) {
 		t.Errorf("%v, want ErrInvalid", err)
+	}
+}
+
+func testMountPoint(t *testing.T, s *suite) {
+	s.needs(t, s.info.Features.Processes, "mounts")
+	dir := Dir(t)
+	file := filepath.Join(dir, "file")
+	if err := os.WriteFile(file, nil, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for _, source := range []string{dir, file} {
+		spec := s.spec(t, "exit", "0")
+		spec.Mounts = []runtime.Mount{{Source: Dir(t), Destination: "/data", ReadOnly: true}, {Source: source, Destination: "/data/x"}}
+		s.create(t, spec)
+		if err := s.rt.Start(ctx(t), spec.ID); !errors.Is(err, runtime.ErrMountPoint) || !strings.Contains(err.Error(), ": /data/x; ") {
+			t.Errorf("%v, want ErrMountPoint with the path", err)
+		}
 	}
 }
 
