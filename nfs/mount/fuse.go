@@ -128,7 +128,7 @@ func (fs *fileSystem) enter(a *proto.Attr, out *fuse.EntryOut) {
 	fs.mu.Unlock()
 	out.NodeId, out.Generation = a.Fileid, 1
 	out.SetEntryTimeout(fs.valid())
-	out.SetAttrTimeout(fs.valid())
+	out.SetAttrTimeout(fs.validFor(&out.Attr))
 }
 
 var kinds = map[uint32]uint32{proto.Reg: syscall.S_IFREG, proto.Dir: syscall.S_IFDIR, proto.Lnk: syscall.S_IFLNK,
@@ -205,7 +205,7 @@ func (fs *fileSystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *f
 	fs.announce(&a, asked)
 	fs.noteMode(&a)
 	fs.fill(&a, &out.Attr)
-	out.SetTimeout(fs.valid())
+	out.SetTimeout(fs.validFor(&out.Attr))
 	return fuse.OK
 }
 
@@ -274,7 +274,7 @@ func (fs *fileSystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *f
 	}
 	fs.noteMode(&a)
 	fs.fill(&a, &out.Attr)
-	out.SetTimeout(fs.valid())
+	out.SetTimeout(fs.validFor(&out.Attr))
 	return fuse.OK
 }
 

@@ -2,6 +2,7 @@ package mount
 
 import (
 	"syscall"
+	"time"
 
 	"appliance/nfs/client"
 	"appliance/nfs/proto"
@@ -73,6 +74,14 @@ func (fs *fileSystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.
 		out.Offset = a.Size
 	}
 	return status(err)
+}
+
+// validFor is valid for attributes. The kernel must not keep that a file is one hole: a map ends that without any request.
+func (fs *fileSystem) validFor(a *fuse.Attr) time.Duration {
+	if a.Blocks == 0 && a.Size > 0 {
+		return 0
+	}
+	return fs.valid()
 }
 
 // mayFillHoles reports whether a map may have data where the server has a hole. The kernel does not write that before it asks

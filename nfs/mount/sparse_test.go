@@ -157,11 +157,15 @@ func TestLongPunchCanBeInterrupted(t *testing.T) {
 
 // mappedHole runs a command that copies a file, while a map has data in its hole. See mapped.
 const mappedHole = `
-import mmap, subprocess, sys
-name, copy = sys.argv[1:]
+import mmap, os, subprocess, sys
+name, copy, read = sys.argv[1:]
 shell = subprocess.Popen(["sh", "-c", "read go; " + copy, name], stdin=subprocess.PIPE) # later its close would write the map
 with open(name, "w+b") as f:
     f.truncate(8 << 20)
+with open(name, "rb") as f: # the kernel gets the pages, and attributes without blocks
+    while read and f.read(1 << 20): pass
+os.stat(name)
+with open(name, "r+b") as f:
     m = mmap.mmap(f.fileno(), 0)
 m[4 << 20] = 1
 shell.communicate(b"\n")
@@ -172,9 +176,11 @@ func TestDataOfAMapIsInNoHole(t *testing.T) {
 	python := needs.Tool(t, "python3", "python3")
 	aloneAndShared(t, func(t *testing.T, dir string) {
 		for name, command := range map[string]string{"/cp": "cp $0 $0.copy", "/tar": "tar -PSc $0 | tar -PxO >$0.copy"} {
-			out, err := exec.Command(python, "-c", mappedHole, dir+name, command).CombinedOutput()
-			if err != nil && !bytes.Contains(out, []byte("No such device")) { // before Linux 6.6, beside another writer
-				t.Errorf("%s: %v: %s", command, err, out)
+			for _, read := range []string{"", "read before"} {
+				out, err := exec.Command(python, "-c", mappedHole, dir+name, command, read).CombinedOutput()
+				if err != nil && !bytes.Contains(out, []byte("No such device")) { // before Linux 6.6, beside another writer
+					t.Errorf("%s, %q: %v: %s", command, read, err, out)
+				}
 			}
 		}
 	})
