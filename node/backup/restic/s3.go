@@ -127,12 +127,18 @@ func s3Error(err error) error {
 		return fmt.Errorf("%w: %w", syscall.ENOSPC, err)
 	case !errors.As(err, &refused), refused.StatusCode >= 500, refused.StatusCode == http.StatusTooManyRequests, refused.StatusCode == http.StatusRequestTimeout:
 		return temporary{err}
-	case refused.StatusCode == http.StatusNotFound && refused.Code != minio.NoSuchBucket:
+	case refused.StatusCode == http.StatusNotFound && meansNoFile(refused):
 		return fmt.Errorf("%w: %w", fs.ErrNotExist, err)
 	case refused.StatusCode == http.StatusRequestedRangeNotSatisfiable:
 		return fmt.Errorf("%w: %w", io.ErrUnexpectedEOF, err)
 	}
 	return err
+}
+
+// meansNoFile reports whether status 404 is about the file. It also comes for a missing bucket, and from versitygw 1.8.0 for
+// an unknown access key. The client gives an answer without a body the code NoSuchKey.
+func meansNoFile(e minio.ErrorResponse) bool {
+	return e.Code == minio.NoSuchKey || e.Code == "NotFound"
 }
 
 // meansFull reports whether a disk or a quota is used up. Amazon has no such error, so each server has its own.

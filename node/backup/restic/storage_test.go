@@ -85,6 +85,24 @@ func TestStorage(t *testing.T) {
 	})
 }
 
+// See findings/versitygw-unknown-key-is-404.sh.
+func TestWrongKeysOfS3AreNoMissingFile(t *testing.T) {
+	address := restictest.S3(t)
+	for _, keys := range []S3Keys{{ID: "unknown", Secret: restictest.S3Secret}, {ID: restictest.S3ID, Secret: "wrong"}} {
+		s, err := S3(address, &keys)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		_, listed := s.List(t.Context(), ".")
+		for _, err := range []error{listed, s.Remove(t.Context(), "file")} {
+			if err == nil || errors.Is(err, fs.ErrNotExist) {
+				t.Errorf("key %s: %v", keys.ID, err)
+			}
+		}
+	}
+}
+
 // A web console makes a folder as an empty object.
 func TestFolderOfS3IsNoFile(t *testing.T) {
 	address := restictest.S3(t)
