@@ -36,10 +36,26 @@ func (s *Server) Probe() {
 		_, err = f.Write(make([]byte, probeBytes))
 		err = errors.Join(err, f.Close())
 	}
-	if err == nil && store.Free(s.dir, leastSpace) == 0 { // the file has its block already
+	if err == nil && s.Free() == 0 { // the file has its block already
 		err = syscall.ENOSPC
 	}
 	s.probed.Store(&err)
+}
+
+// Free returns the free bytes of the disk, with the reserve of volumes; 0 if it counts as full.
+func (s *Server) Free() uint64 { return store.Free(s.dir, leastSpace) }
+
+// FreeFor returns store.Volume.DiskFree of a volume that is served, or of its open copy. It fails if that has stopped, or the
+// disk could not serve it, and may wait for the disk.
+func (s *Server) FreeFor(name string) (uint64, error) {
+	v, err := s.opened(name)
+	if err == nil {
+		err = errors.Join(s.unfit(), v.Err())
+	}
+	if err != nil {
+		return 0, err
+	}
+	return v.DiskFree(), nil
 }
 
 // unfit returns why this node should get no volume to serve, as far as Probe knows. Copies without writes do not notice that.

@@ -41,11 +41,16 @@ type master struct {
 
 // masters returns connected masters that serve volumes.
 func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]master {
+	return mastersOn(t, c, t.TempDir, names...)
+}
+
+// mastersOn is masters with a function that returns the directory for the volumes of each.
+func mastersOn(t *testing.T, c *commandtest.Cluster, disk func() string, names ...string) map[string]master {
 	ca, out := wiretest.New(t), map[string]master{}
 	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}})
 	for _, name := range names {
 		keys := ca.Keychain(t, "id-"+name, pki.Master)
-		dir := t.TempDir()
+		dir := disk()
 		v := storage(t, c, "id-"+name, dir)
 		v.Node = config.Config{ID: "id-" + name, Name: name, Role: model.RoleMaster, Data: t.TempDir(), Run: t.TempDir()}
 		v.Dialer, v.Alive = wire.NewDialer(keys), func(string) bool { return true }
@@ -68,6 +73,7 @@ func masters(t *testing.T, c *commandtest.Cluster, names ...string) map[string]m
 		rpc := http.NewServeMux()
 		rpc.HandleFunc("POST "+PathPosition, v.ServePosition)
 		rpc.HandleFunc("GET "+PathStatus, v.ServeStatus)
+		rpc.HandleFunc("GET "+PathSpace, v.ServeSpace)
 		rpc.HandleFunc("GET "+PathBlock, v.ServeBlock)
 		rpc.HandleFunc("GET "+PathBackup, v.ServeBackup)
 		server := wire.NewServer(keys, wiretest.Quiet())
