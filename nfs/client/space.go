@@ -10,7 +10,7 @@ import (
 
 const (
 	block     = 4096 // the unit of disk space
-	tolerance = 32   // a count may be too high by this fraction of a file's data or of its holes, whichever is less
+	tolerance = 32   // a count may be too high by 1/tolerance of a file's data or of its holes, whichever is less
 )
 
 // blocks rounds bytes up to whole blocks.

@@ -160,12 +160,14 @@ const mappedHole = `
 import mmap, os, subprocess, sys
 name, copy, read = sys.argv[1:]
 shell = subprocess.Popen(["sh", "-c", "read go; " + copy, name], stdin=subprocess.PIPE) # later its close would write the map
-with open(name, "w+b") as f:
-    f.truncate(8 << 20)
-with open(name, "rb") as f: # the kernel gets the pages, and attributes without blocks
-    while read and f.read(1 << 20): pass
-os.stat(name)
-with open(name, "r+b") as f:
+f = open(name, "w+b")
+f.truncate(8 << 20)
+if read: # the kernel gets the pages, and attributes without blocks
+    f.close()
+    with open(name, "rb") as f: f.read()
+    os.stat(name)
+    f = open(name, "r+b")
+with f:
     m = mmap.mmap(f.fileno(), 0)
 m[4 << 20] = 1
 shell.communicate(b"\n")

@@ -8,11 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
-	"appliance/raft/model"
 	"appliance/raft/needs"
-	"appliance/raft/state"
 )
 
 // fillDisk leaves about so many bytes free on a master's disk, until remove is called.
@@ -31,11 +28,9 @@ func fillDisk(t *testing.T, m master, left uint64) (remove func() error) {
 
 func TestVolumeLeavesANearlyFullDiskOnlyForABetterOne(t *testing.T) {
 	t.Parallel()
-	c, members := commandtest.New(), []string{"id-mm1", "id-mm2", "id-mm3"}
+	c := commandtest.New()
 	all := mastersOn(t, c, func() string { return needs.Disk(t, "400m") }, "mm1", "mm2", "mm3")
-	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: members[:1], Members: members}})
-	volume := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "data") }
-	eventually(t, "three complete copies", func() bool { return len(volume().InSync) == 3 })
+	volume := replicated(t, c, "data", "id-mm3")
 	fillDisk(t, all["mm2"], 250<<20)
 	remove := fillDisk(t, all["mm3"], 100<<20)
 	fillDisk(t, all["mm1"], 6<<20)

@@ -22,7 +22,7 @@ func TestSilentLeaderIsReplacedInTurn(t *testing.T) {
 		for _, behind := range []int{-1, 0, 1} { // the follower without the last entry; -1: none
 			t.Run(fmt.Sprintf("%d/%d", seed, behind), func(t *testing.T) {
 				t.Parallel()
-				withSettledCluster(t, seed+1, func(ctx context.Context, c *cluster) { isolateLeader(ctx, t, c, behind) })
+				withSettledCluster(t, seed+1, 30*time.Second, func(ctx context.Context, c *cluster) { isolateLeader(ctx, t, c, behind) })
 			})
 		}
 	}
@@ -39,7 +39,7 @@ func TestPartitionDoesNotDelayTheNextElection(t *testing.T) {
 		for lasts := 2 * time.Second; lasts < 5*time.Second; lasts += 700 * time.Millisecond {
 			t.Run(fmt.Sprintf("%s/%v", who, lasts), func(t *testing.T) {
 				t.Parallel()
-				withSettledCluster(t, 1, func(ctx context.Context, c *cluster) {
+				withSettledCluster(t, 1, 30*time.Second, func(ctx context.Context, c *cluster) {
 					cutOff(ctx, c, choose(c), lasts)
 					isolateLeader(ctx, t, c, -1)
 				})
@@ -65,13 +65,13 @@ func cutOff(ctx context.Context, c *cluster, away []*machine, lasts time.Duratio
 	sleep.For(ctx, 4*time.Second)
 }
 
-// withSettledCluster simulates a cluster that has had a leader for a while. ctx ends after maxTime.
-func withSettledCluster(t *testing.T, seed uint64, use func(ctx context.Context, c *cluster)) {
+// withSettledCluster simulates a cluster that has had a leader for a while. ctx ends so long after its start.
+func withSettledCluster(t *testing.T, seed uint64, lasts time.Duration, use func(ctx context.Context, c *cluster)) {
 	dir := scratch(t)
 	if leak := bubble(t, func() {
 		c := newCluster(seed, dir, slog.New(slog.DiscardHandler), func(string) {}, t.Errorf)
 		defer c.stop()
-		ctx, cancel := context.WithTimeout(context.Background(), maxTime)
+		ctx, cancel := context.WithTimeout(context.Background(), lasts)
 		defer cancel()
 		err := c.up()
 		if err == nil {

@@ -19,7 +19,7 @@ func TestMastersThatRunLateKeepTheirLeader(t *testing.T) {
 	for _, by := range []time.Duration{time.Second, 300 * time.Millisecond} {
 		t.Run(by.String(), func(t *testing.T) {
 			t.Parallel()
-			withSettledCluster(t, 1, func(ctx context.Context, c *cluster) { runOverloaded(ctx, t, c, by) })
+			withSettledCluster(t, 1, maxTime, func(ctx context.Context, c *cluster) { runOverloaded(ctx, t, c, by) })
 		})
 	}
 }
