@@ -28,7 +28,7 @@ var foreign = map[string][]string{
 	"memberlist delegates": {
 		"GetBroadcasts", "LocalState", "MergeRemoteState", "NotifyMsg", "NotifyJoin", "NotifyLeave", "NotifyUpdate", "NotifyConflict",
 	},
-	"memberlist transports": {"FinalAdvertiseAddr", "PacketCh", "StreamCh"},
+	"memberlist transports": {"FinalAdvertiseAddr"},
 	"netlink filters":       {"MatchConntrackFlow"},
 	"go-fuse file systems":  {"CopyFileRange"},
 }

@@ -146,8 +146,7 @@ func New(cfg Config) (*Gossip, error) {
 func (g *Gossip) open(raw []byte) error {
 	c := g.memberlistConfig(raw)
 	if c.Transport == nil {
-		// Its timers begin with Create: together with those of the node's other parts, see sleep.Next. No packet may
-		// wait by then: one about this node would be taken for one about another.
+		// Its timers begin with Create: together with those of the node's other parts, see sleep.Next.
 		time.Sleep(time.Until(time.Now().Truncate(gossipInterval).Add(gossipInterval)))
 		s, err := listen(g.cfg.Bind, g.cfg.Port)
 		if err != nil {
@@ -155,7 +154,10 @@ func (g *Gossip) open(raw []byte) error {
 		}
 		c.Transport, c.BindPort = s, s.port()
 	}
+	created := make(chan struct{})
+	c.Transport = gated{c.Transport, created}
 	list, err := memberlist.Create(c)
+	close(created)
 	if err != nil {
 		return errors.Join(err, c.Transport.Shutdown())
 	}

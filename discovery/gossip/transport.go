@@ -20,6 +20,23 @@ type Transport = memberlist.Transport
 // Packet is a packet received by a Transport.
 type Packet = memberlist.Packet
 
+// gated is a Transport that delivers nothing until open is closed. memberlist 0.6.0 listens before it has added the local
+// node. A message about the node's previous process that arrives in between can leave it dead in its own list, for good.
+type gated struct {
+	Transport
+	open <-chan struct{}
+}
+
+func (g gated) PacketCh() <-chan *Packet {
+	<-g.open
+	return g.Transport.PacketCh()
+}
+
+func (g gated) StreamCh() <-chan net.Conn {
+	<-g.open
+	return g.Transport.StreamCh()
+}
+
 const (
 	packetMax     = 64 << 10 // bytes of the largest UDP packet
 	receiveBuffer = 2 << 20  // bytes of packets that the kernel may keep for us

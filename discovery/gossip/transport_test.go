@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"bytes"
+	"net"
 	"runtime"
 	"testing"
 	"time"
@@ -62,4 +63,36 @@ func TestSocketsCloseWhileNobodyReads(t *testing.T) {
 	case <-time.After(5 * time.Second):
 		t.Fatal("Shutdown hangs")
 	}
+}
+
+// eager offers a packet and a stream whenever memberlist asks for the address, which it does just before it adds the local node.
+type eager struct {
+	*sockets
+	t *testing.T
+}
+
+func (e eager) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
+	stream, other := net.Pipe()
+	defer other.Close()
+	select {
+	case e.packets <- &Packet{Buf: []byte{0}}:
+		e.t.Error("it has taken a packet")
+	case e.streams <- stream:
+		e.t.Error("it has taken a stream")
+	case <-time.After(100 * time.Millisecond):
+	}
+	return e.sockets.FinalAdvertiseAddr(ip, port)
+}
+
+// Others still talk about the previous process of a node that starts, see gated.
+func TestNodeReceivesNothingBeforeItKnowsItself(t *testing.T) {
+	s, err := listen("127.0.0.1", 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	g, err := New(Config{ID: "n1", Cluster: "c", Key: make([]byte, 32), Transport: eager{s, t}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	g.Shutdown()
 }
