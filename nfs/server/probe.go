@@ -36,14 +36,19 @@ func (s *Server) Probe() {
 		_, err = f.Write(make([]byte, probeBytes))
 		err = errors.Join(err, f.Close())
 	}
-	if err == nil && s.Free() == 0 { // the file has its block already
+	if err == nil && store.Free(s.dir, leastSpace) == 0 { // the file has its block already
 		err = syscall.ENOSPC
 	}
 	s.probed.Store(&err)
 }
 
-// Free returns the free bytes of the disk, with the reserve of volumes; 0 if it counts as full.
-func (s *Server) Free() uint64 { return store.Free(s.dir, leastSpace) }
+// Free returns how many bytes a new volume could use. It fails if the disk could not serve one, and may wait for the disk.
+func (s *Server) Free() (uint64, error) {
+	if err := s.unfit(); err != nil {
+		return 0, err
+	}
+	return store.Free(s.dir, s.o.Reserve), nil
+}
 
 // FreeFor returns store.Volume.DiskFree of a volume that is served, or of its open copy. It fails if that has stopped, or the
 // disk could not serve it, and may wait for the disk.

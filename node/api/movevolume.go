@@ -65,12 +65,14 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 		return nil, err
 	}
 	_ = s.Store.WaitIndex(ctx, res.Index) // if this times out, so does the next wait
-	for {
+	for from := v.Primary; ; {
 		snap = s.Store.Snapshot()
 		v = state.Volumes.Get(snap, name)
 		switch {
 		case v != nil && v.Primary == to:
 			return s.awaitServed(ctx, name, to)
+		case v != nil && v.Primary != from:
+			return nil, model.Errorf(model.CodeConflict, "volume %s has moved to %s instead", name, nodeName(snap, v.Primary)).Because("another move was faster, or its master has failed").Try("see why: appliance events")
 		case v == nil || v.Next != to:
 			return nil, model.Errorf(model.CodeConflict, "volume %s did not move", name).Because("%s does not answer, or its copy is not complete any more", nodeName(snap, to)).Try("see where complete copies are: appliance volumes")
 		}

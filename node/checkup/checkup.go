@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"appliance/discovery/gossip"
@@ -51,7 +52,8 @@ type Service struct {
 	Watchdogs *health.Watchdogs
 	Client    *http.Client // to other nodes
 
-	hung sync.Map // id of a node whose last report was a hung disk -> when the first such report was seen
+	badDisks sync.Map    // id of a master whose last report was that it cannot write its log -> badDisk
+	quorum   atomic.Bool // most voters answer, and are not among them
 }
 
 // ServeHTTP answers other nodes with the findings of this one.

@@ -75,13 +75,13 @@ func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 	snap := c.Store.Snapshot()
 	s.Masters, s.Nodes, s.Leader, s.Links = nil, s.Nodes[:0], "", nil
-	c.noteHung(c.Gossip.Rows())
+	c.noteDisks(c.Gossip.Rows(), voters, c.Members.Answers)
 	for m := range state.Nodes.All(snap) {
 		if m.Status == model.NodeLeft {
 			continue
 		}
 		member := doctor.Member{Name: m.Name, Version: m.Version, Alive: c.Members.Answers(m.ID), Down: m.Status == model.NodeDown}
-		_, member.Hung = c.hung.Load(m.ID)
+		member.Hung = c.badDisk(m.ID).hangs
 		if m.ID != c.ID && !m.StartedAt.IsZero() {
 			_, member.Since = c.Gossip.Alive(m.ID)
 		}
@@ -105,25 +105,47 @@ func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 	}
 }
 
-// noteHung keeps the report of a hung disk until its node sends another: the row of a master that has stopped expires.
-func (c *Service) noteHung(rows []gossip.Row) {
-	for _, row := range rows {
-		if slices.Contains(row.Alerts, gossip.Alert{Code: uint16(doctor.DiskHangs), Error: true}) {
-			c.hung.LoadOrStore(row.From, time.Now())
-		} else {
-			c.hung.Delete(row.From)
-		}
-	}
+// badDisk is a master's report that the disk of its log hangs or refuses writes; zero: there is none.
+type badDisk struct {
+	since time.Time // when the first such report was seen
+	hangs bool
 }
 
-// hungTime is longer than the time between two samples, so that a short stall of a disk does not count.
-const hungTime = 1500 * time.Millisecond
+func (c *Service) badDisk(id string) badDisk {
+	last, _ := c.badDisks.Load(id)
+	disk, _ := last.(badDisk)
+	return disk
+}
 
-// Hung reports whether a master keeps reporting that the disk of its log hangs. It still answers for a few seconds, but can
-// change nothing in the cluster's state. Safe for concurrent use.
-func (c *Service) Hung(id string) bool {
-	since, ok := c.hung.Load(id)
-	return ok && time.Since(since.(time.Time)) >= hungTime
+// noteDisks keeps the report of a bad disk until its node sends another: the row of a master that has stopped expires.
+func (c *Service) noteDisks(rows []gossip.Row, voters []string, answers func(id string) bool) {
+	for _, row := range rows {
+		reports := func(code doctor.Code) bool {
+			return slices.Contains(row.Alerts, gossip.Alert{Code: uint16(code), Error: true})
+		}
+		if hangs := reports(doctor.DiskHangs); hangs || reports(doctor.DiskRefuses) {
+			c.badDisks.Store(row.From, badDisk{cmp.Or(c.badDisk(row.From).since, time.Now()), hangs})
+		} else {
+			c.badDisks.Delete(row.From)
+		}
+	}
+	good := 0
+	for _, id := range voters {
+		if answers(id) && c.badDisk(id).since.IsZero() {
+			good++
+		}
+	}
+	c.quorum.Store(good > len(voters)/2)
+}
+
+// stuckTime is longer than the time between two samples, so that a short fault of a disk does not count.
+const stuckTime = 1500 * time.Millisecond
+
+// Stuck reports whether a master keeps reporting that it cannot write its log, while the others can go on without it. It
+// still answers, but learns of no change of the cluster's state. Safe for concurrent use.
+func (c *Service) Stuck(id string) bool {
+	since := c.badDisk(id).since
+	return !since.IsZero() && time.Since(since) >= stuckTime && c.quorum.Load()
 }
 
 // present returns a node that has not left, or nil.

@@ -6,24 +6,37 @@ import (
 	"time"
 
 	"appliance/discovery/gossip"
+	"appliance/node/doctor"
 	"appliance/node/health"
 )
 
-func TestHungDiskIsKnownUntilTheNextReport(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, w := &Service{}, health.NewWatchdogs(nil)
-		w.DiskHangs = func() bool { return true } // and no examination ends
-		for range 2 {
-			if c.noteHung([]gossip.Row{{From: "mm1"}, {From: "mm2", Alerts: w.Alerts()}}); c.Hung("mm2") {
-				t.Error("a short stall counts")
+func TestBadDiskIsKnownUntilTheNextReport(t *testing.T) {
+	w := health.NewWatchdogs(nil)
+	w.DiskHangs = func() bool { return true } // and no examination ends
+	for hangs, alerts := range map[bool][]gossip.Alert{true: w.Alerts(), false: {{Code: uint16(doctor.DiskRefuses), Error: true}}} {
+		synctest.Test(t, func(t *testing.T) {
+			c, silent := &Service{}, ""
+			note := func(rows ...gossip.Row) {
+				c.noteDisks(rows, []string{"mm1", "mm2", "mm3"}, func(id string) bool { return id != silent })
 			}
-			time.Sleep(time.Second)
-		}
-		if c.noteHung([]gossip.Row{{From: "mm1"}}); c.Hung("mm1") || !c.Hung("mm2") {
-			t.Error("it is not known when its row has expired")
-		}
-		if c.noteHung([]gossip.Row{{From: "mm2"}}); c.Hung("mm2") {
-			t.Error("it still counts when it is back")
-		}
-	})
+			slow := gossip.Row{From: "mm1", Alerts: []gossip.Alert{{Code: uint16(doctor.DiskWrites), Error: true}}}
+			for range 2 {
+				if note(slow, gossip.Row{From: "mm2", Alerts: alerts}); c.Stuck("mm2") {
+					t.Error("a short fault counts")
+				}
+				time.Sleep(time.Second)
+			}
+			if note(slow); c.Stuck("mm1") || !c.Stuck("mm2") || c.badDisk("mm2").hangs != hangs {
+				t.Error("it is not known when its row has expired")
+			}
+			silent = "mm3"
+			if note(); c.Stuck("mm2") {
+				t.Error("it counts although nothing can be stored without it")
+			}
+			silent = ""
+			if note(gossip.Row{From: "mm2"}); c.Stuck("mm2") {
+				t.Error("it still counts when it is back")
+			}
+		})
+	}
 }

@@ -59,7 +59,7 @@ func TestExamine(t *testing.T) {
 		{"a file system without inodes", func(s *Sample) { s.Disk.Inodes, s.Disk.InodesFree = 0, 0 }, ""},
 		{"reserve deleted", func(s *Sample) { s.Disk.Reserve = 0 }, "D003 warning"},
 		{"slow log", func(s *Sample) { s.Log.Slow = 150 * time.Millisecond }, "D004 warning"},
-		{"failing log", func(s *Sample) { s.Log.Failure = "no space" }, "D004 error"},
+		{"failing log", func(s *Sample) { s.Log.Failure = "no space" }, "D006 error"},
 		{"late answers", func(s *Sample) { s.Load = Load{CPU: 0.9, Late: 2 * time.Second} }, "D023 warning"},
 		{"answers too late for other nodes", func(s *Sample) { s.Load.Late = 4 * time.Second }, "D023 error"},
 		{"busy, and in time", func(s *Sample) { s.Load = Load{CPU: 1, IO: 1, Late: 200 * time.Millisecond} }, ""},

@@ -117,7 +117,7 @@ func size(b uint64) string {
 
 func checkLog(s *Sample, previous Previous) []Finding {
 	if s.Log.Failure != "" {
-		return []Finding{{Code: DiskWrites, Severity: Error, What: "this master cannot write its log to disk", Why: s.Log.Failure + "; the other masters work without it",
+		return []Finding{{Code: DiskRefuses, Severity: Error, What: "this master cannot write its log to disk", Why: s.Log.Failure + "; the other masters work without it",
 			Fix: "free space or replace the disk: df -h " + s.Disk.Dir + "; dmesg; the master then rejoins by itself"}}
 	}
 	if sev := (Level{writeWarn.Seconds(), writeError.Seconds()}).Severity(s.Log.Slow.Seconds(), previous(DiskWrites)); sev != Fine {

@@ -99,7 +99,7 @@ func (v *Service) assign(ctx context.Context, snap *state.Snapshot) error {
 	all.SetLimit(maxAtOnce)
 	for vol := range served(snap) {
 		if v.Lost(vol.Primary) {
-			all.Go(func() error { return v.replace(ctx, vol, "its master does not answer") })
+			all.Go(func() error { return v.replace(ctx, vol, "its master does not answer, or its disk fails") })
 		} else if want := v.members(masters, load, vol); !slices.Equal(want, vol.Members) {
 			all.Go(func() error {
 				return v.move(ctx, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: vol.Primary, InSync: vol.InSync, Members: want, Next: vol.Next})
@@ -172,7 +172,8 @@ func (v *Service) replace(ctx context.Context, vol *model.Volume, why string) er
 	if best == nil {
 		return nil
 	}
-	return v.move(ctx, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: best[0], InSync: best, Members: vol.Members, Why: why})
+	to := best[max(0, slices.Index(best, vol.Next))]
+	return v.move(ctx, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: to, InSync: best, Members: vol.Members, Why: why})
 }
 
 // move stores a change of a volume. A conflict is no error: somebody else was faster.

@@ -23,27 +23,16 @@ const (
 	enoughSpace = 2 * lowSpace
 )
 
-// watchSpace moves volumes away before this master has to refuse their writes, until ctx ends. It does not while the disk may
-// be full within a moment: the master could then not store the move that it has asked for. Volumes stop on such a disk, and
-// watchDisk has them replaced.
+// watchSpace moves volumes away before this master has to refuse their writes, until ctx ends. If the disk is full before
+// the move has ended, the leader completes it, see Config.Lost.
 func (v *Service) watchSpace(ctx context.Context) {
 	for sleep.For(ctx, sleep.Next(watchEvery)) == nil {
-		var low []*model.Volume
 		for vol := range served(v.Store.Snapshot()) {
-			if v.shallServe(vol) && len(vol.InSync) > 1 && vol.Next == "" && v.lacksSpace(vol) {
-				low = append(low, vol)
+			if !v.shallServe(vol) || vol.Next != "" || !v.lacksSpace(vol) {
+				continue
 			}
-		}
-		if len(low) == 0 {
-			continue
-		}
-		before := v.server.Free()
-		if sleep.For(ctx, watchEvery) != nil || !v.sync(ctx) {
-			continue
-		}
-		for _, vol := range low {
 			to := v.masterWithSpace(ctx, vol)
-			if to == "" || v.server.Free() <= before/2 {
+			if to == "" || !v.sync(ctx) { // each refused proposal of an outdated master would be an entry of the log
 				continue
 			}
 			err := v.move(ctx, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: vol.Primary, InSync: vol.InSync, Members: vol.Members, Next: to})
@@ -60,32 +49,54 @@ func (v *Service) lacksSpace(vol *model.Volume) bool {
 	return err == nil && free < lowSpace
 }
 
-// masterWithSpace returns the other master with a complete copy that has most space for it; "" if none has enough. Those of
-// older releases do not tell.
+// masterWithSpace returns the other master with a complete copy that has most space for it; "" if none has enough.
 func (v *Service) masterWithSpace(ctx context.Context, vol *model.Volume) (best string) {
 	most := uint64(enoughSpace)
 	for _, id := range others(vol.InSync, v.Node.ID) {
-		n := state.Nodes.Get(v.Store.Snapshot(), id)
-		if n == nil || !v.Alive(id) || v.Lost(id) {
-			continue
-		}
-		ctx, cancel := context.WithTimeout(ctx, positionTime)
-		raw, _, err := v.fetch(ctx, "https://"+wire.WithPort(n.Addr)+PathSpace+"?id="+url.QueryEscape(vol.Identity()), 1<<10)
-		cancel()
-		var free uint64
-		if err == nil && json.Unmarshal(raw, &free) == nil && free >= most {
+		if free := v.spaceOn(ctx, id, vol.Identity()); free >= most {
 			best, most = id, free
 		}
 	}
 	return best
 }
 
-// ServeSpace responds with the number of bytes that a volume could still use if this master served it.
+// firstWithSpace returns the first of some masters that has enough space for a new volume, or else the one with most. A
+// volume that its first primary cannot create has no copy that could take over.
+func (v *Service) firstWithSpace(ctx context.Context, masters []string) string {
+	best, most := masters[0], uint64(0)
+	for _, id := range masters {
+		if len(masters) == 1 || most >= enoughSpace {
+			break
+		}
+		if free := v.spaceOn(ctx, id, ""); free > most {
+			best, most = id, free
+		}
+	}
+	return best
+}
+
+// spaceOn asks a master's ServeSpace. It returns 0 if that fails, as it does with older releases.
+func (v *Service) spaceOn(ctx context.Context, node, identity string) (free uint64) {
+	n := state.Nodes.Get(v.Store.Snapshot(), node)
+	if n == nil || !v.Alive(node) || v.Lost(node) {
+		return 0
+	}
+	raw, _, err := v.fetch(ctx, "https://"+wire.WithPort(n.Addr)+PathSpace+"?id="+url.QueryEscape(identity), 1<<10)
+	if err != nil || json.Unmarshal(raw, &free) != nil {
+		return 0
+	}
+	return free
+}
+
+// ServeSpace responds with the number of bytes that a volume could still use if this master served it; without an id, a new one.
 func (v *Service) ServeSpace(w http.ResponseWriter, r *http.Request) {
-	free, err := v.server.FreeFor(r.URL.Query().Get("id"))
+	free, err := v.server.Free()
+	if id := r.URL.Query().Get("id"); err == nil && id != "" {
+		free, err = v.server.FreeFor(id)
+	}
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusNotFound)
 		return
 	}
-	_ = json.NewEncoder(w).Encode(free) // the primary asks again
+	_ = json.NewEncoder(w).Encode(free) // the caller notices a truncated one
 }

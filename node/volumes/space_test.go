@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"appliance/nfs/store"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/needs"
 )
@@ -20,7 +21,7 @@ func fillDisk(t *testing.T, m master, left uint64) (remove func() error) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if err := unix.Fallocate(int(f.Fd()), 0, 0, int64(m.server.Free()-left)); err != nil {
+	if err := unix.Fallocate(int(f.Fd()), 0, 0, int64(store.Free(m.dir, left))); err != nil {
 		t.Fatal(err)
 	}
 	return func() error { return os.Remove(f.Name()) }
@@ -43,4 +44,19 @@ func TestVolumeLeavesANearlyFullDiskOnlyForABetterOne(t *testing.T) {
 	}
 	eventually(t, "the master with space serves it", func() bool { return volume().Primary == "id-mm3" })
 	eventually(t, "and accepts writes", func() bool { return all["mm3"].write(t, volume(), "f", make([]byte, 1<<20)) == nil })
+}
+
+func TestNewVolumeGoesToAMasterWithSpace(t *testing.T) {
+	t.Parallel()
+	all := mastersOn(t, commandtest.New(), func() string { return needs.Disk(t, "400m") }, "mm1", "mm2", "mm3")
+	for _, step := range []struct {
+		master string
+		left   uint64
+		want   string
+	}{{"mm1", 300 << 20, "id-mm1"}, {"mm1", 1 << 20, "id-mm2"}, {"mm2", 100 << 20, "id-mm3"}, {"mm3", 50 << 20, "id-mm2"}} {
+		fillDisk(t, all[step.master], step.left)
+		if got := all["mm1"].firstWithSpace(t.Context(), []string{"removed", "id-mm1", "id-mm2", "id-mm3"}); got != step.want {
+			t.Errorf("%+v: it goes to %s", step, got)
+		}
+	}
 }

@@ -69,7 +69,7 @@ type Config struct {
 	Proposer command.Proposer
 	Dialer   *wire.Dialer
 	Alive    func(node string) bool
-	Lost     func(node string) bool      // it or its disk has not answered for so long that others take its place
+	Lost     func(node string) bool      // it has not answered, or written its log, for so long that others take its place
 	Leader   func() string               // node id
 	Holder   func() string               // node id of the VIP's holder
 	Sync     func(context.Context) error // returns when the local state is current
@@ -407,10 +407,11 @@ func firstOwner(snap *state.Snapshot, volume string) (uid, gid uint32) {
 // exists already, nothing changes.
 func (v *Service) Create(ctx context.Context, vol model.Volume) error {
 	snap := v.Store.Snapshot()
-	vol.Primary = v.choose(snap)
-	if vol.Primary == "" {
+	masters := v.candidates(snap)
+	if len(masters) == 0 {
 		return model.Errorf(model.CodeUnplaceable, "no master is available to serve volume %s", vol.Name)
 	}
+	vol.Primary = v.firstWithSpace(ctx, masters)
 	_, err := command.Do(ctx, v.Proposer, &command.PutVolume{Volume: begin(snap, vol)})
 	return err
 }
@@ -425,33 +426,22 @@ func begin(snap *state.Snapshot, vol model.Volume) model.Volume {
 	return vol
 }
 
-// choose returns the master that serves a new volume: if possible neither the
-// leader nor the VIP's holder, so that the loss of one machine affects one of
-// them only, and of the rest the one with the fewest volumes.
-func (v *Service) choose(snap *state.Snapshot) string {
-	load := map[string]int{}
+// candidates returns the masters that may serve a new volume, the best first: neither the leader nor the VIP's holder, so
+// that the loss of one machine affects one of them only, and of the rest the one with the fewest volumes.
+func (v *Service) candidates(snap *state.Snapshot) (out []string) {
+	const busy = 1000 // more than any number of volumes
+	cost := map[string]int{v.Leader(): busy}
+	cost[v.Holder()] += busy
 	for vol := range served(snap) {
-		load[vol.Primary]++
+		cost[vol.Primary]++
 	}
-	leader, holder := v.Leader(), v.Holder()
-	best, bestCost := "", 0
 	for n := range state.Masters(snap) {
-		if n.Status != model.NodeReady || !v.Alive(n.ID) {
-			continue
-		}
-		const busy = 1000 // more than any number of volumes
-		cost := load[n.ID]
-		if n.ID == leader {
-			cost += busy
-		}
-		if n.ID == holder {
-			cost += busy
-		}
-		if best == "" || cost < bestCost {
-			best, bestCost = n.ID, cost
+		if n.Status == model.NodeReady && v.Alive(n.ID) {
+			out = append(out, n.ID)
 		}
 	}
-	return best
+	slices.SortStableFunc(out, func(a, b string) int { return cost[a] - cost[b] })
+	return out
 }
 
 // Abandon lets the users of mounted volumes end, when the node has stopped for ever.

@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -56,7 +57,7 @@ func TestChooseTheServerOfAVolume(t *testing.T) {
 				dead[id] = true
 			}
 			v := &Service{Config: Config{Leader: func() string { return c.w.leader }, Holder: func() string { return c.w.holder }, Alive: func(id string) bool { return !dead[id] }}}
-			if got := v.choose(cluster.Store.Snapshot()); got != c.want {
+			if got := cmp.Or(v.candidates(cluster.Store.Snapshot())...); got != c.want {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
 		})

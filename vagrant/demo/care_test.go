@@ -100,6 +100,30 @@ func TestCareOfVolumes(t *testing.T) {
 	c.refuses("no space left", "volumes", "cp", large, "trial:/again")
 }
 
+// TestFullMaster changes volumes while a master cannot write its log. That one does not learn what it shall do.
+func TestFullMaster(t *testing.T) {
+	t.Parallel()
+	needs.Root(t)
+	c := care{onlyMachines(t, newDemo(t), "mm1", "mm2", "mm3"), t}
+	c.must("lab", "up", "--cluster", c.o.ClusterFile, "--name", c.o.Name, "--lying-disks")
+	c.check(c.open())
+	c.must("volumes", "create", "old")
+	if c.volume("old").PrimaryName != "mm3" {
+		c.must("volumes", "move", "old", "mm3")
+		c.volume("old")
+	}
+	c.must("chaos", "fulldisk", "mm3", "--for", "5m", "--dir", c.o.Dir)
+	c.says("serves old now", "volumes", "move", "old")
+	for _, name := range []string{"first", "second"} {
+		c.must("volumes", "create", name)
+	}
+	for _, name := range []string{"old", "first", "second"} {
+		c.must("volumes", "cp", c.o.ClusterFile, name+":/file")
+	}
+	c.must("chaos", "heal", "--dir", c.o.Dir)
+	c.volume("old")
+}
+
 // care is a lab whose machines are masters that run apps. Its methods end the test if something fails.
 type care struct {
 	*Demo
