@@ -417,7 +417,7 @@ func (d *delegation) resume(client uint64) error {
 func (d *delegation) spoilUntil(refused uint32) {
 	for _, ch := range d.queue {
 		if int32(ch.no-d.done) >= 0 && int32(ch.no-refused) <= 0 {
-			d.c.spoil(uint64(ch.r.Ino))
+			d.c.spoil(uint64(ch.r.Ino), syscall.EIO)
 		}
 	}
 }
@@ -515,7 +515,7 @@ func (c *Client) reopen(lost *delegation) error {
 	if lost != nil {
 		lost.mu.Lock()
 		for _, ch := range lost.queue {
-			c.spoil(uint64(ch.r.Ino))
+			c.spoil(uint64(ch.r.Ino), syscall.EIO)
 			if ch.r.Op != store.OpWrite {
 				c.unsaved.add(ch.r.Ino)
 				c.unsaved.add(ch.r.Dir)
@@ -551,7 +551,7 @@ func (c *Client) reopen(lost *delegation) error {
 }
 
 // spoil makes the next fsync of each opener of a file fail.
-func (c *Client) spoil(fileid uint64) {
+func (c *Client) spoil(fileid uint64, cause syscall.Errno) {
 	c.smu.Lock()
 	f := c.files[fileid]
 	c.smu.Unlock()
@@ -559,7 +559,7 @@ func (c *Client) spoil(fileid uint64) {
 		return
 	}
 	f.mu.Lock()
-	f.spoil()
+	f.spoil(cause)
 	f.mu.Unlock()
 }
 
@@ -606,7 +606,7 @@ func (d *delegation) fsync(by Caller, f *File) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.hears(by.Opener, true) {
-		return syscall.EIO
+		return f.cause
 	}
 	return nil
 }

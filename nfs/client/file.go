@@ -43,6 +43,7 @@ type File struct {
 	turns   map[string]*turn         // owners that change their locks on the server now
 	spoiled bool                     // data of anybody is lost, and that has not been reported yet
 	losses  uint64                   // how often that has happened
+	cause   syscall.Errno            // of the last one
 
 	// Guarded by the mu of the delegation.
 	written bool   // the server may not have executed the last write
@@ -373,7 +374,7 @@ func (f *File) discard(writes ...*pendingWrite) {
 	defer f.mu.Unlock()
 	if slices.ContainsFunc(writes, func(w *pendingWrite) bool { return w.data != nil }) {
 		f.dropPending(writes...)
-		f.spoil()
+		f.spoil(syscall.EIO)
 	}
 }
 
@@ -394,9 +395,9 @@ func (f *File) Opener() *Opener {
 	return &Opener{heard: f.losses, opened: f.losses}
 }
 
-// spoil records that data of anybody is lost. Called with mu held.
-func (f *File) spoil() {
-	f.spoiled = true
+// spoil records that data of anybody is lost, and the error for that. Called with mu held.
+func (f *File) spoil(cause syscall.Errno) {
+	f.spoiled, f.cause = true, cause
 	f.losses++
 }
 
@@ -414,7 +415,7 @@ func (f *File) hears(o *Opener, syncs bool) (news bool) {
 	return news
 }
 
-// failure returns EIO if data of the caller is lost, for an fsync or a close.
+// failure returns an error if data of the caller is lost, for an fsync or a close.
 func (f *File) failure(by Caller, syncs bool) (err error) {
 	if by.Opener == Bystander {
 		return nil
@@ -422,7 +423,7 @@ func (f *File) failure(by Caller, syncs bool) (err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.hears(by.Opener, syncs) {
-		err = syscall.EIO
+		err = f.cause
 	}
 	for _, owner := range by.Owners {
 		if f.failed[owner] {

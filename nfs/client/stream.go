@@ -273,8 +273,12 @@ func (b *batch) finish(r *xdr.Decoder) {
 	d := b.d
 	free, maxBytes := r.U64(), r.U64()
 	d.tree.SetMaxBytes(maxBytes)
+	cause := syscall.EIO // the server does not say why it has refused a change
+	if free == 0 {
+		cause = syscall.ENOSPC
+	}
 	for n := r.Count(math.MaxInt32, 8); n > 0; n-- {
-		d.c.spoil(r.U64())
+		d.c.spoil(r.U64(), cause)
 	}
 	if free < proto.LowDelegatedSpace || d.tree.Files() > proto.MaxDelegatedFiles {
 		d.leave()

@@ -1,11 +1,15 @@
 package copies
 
 import (
+	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync/atomic"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/nfs/proto"
@@ -61,4 +65,41 @@ func TestNewCopyKeepsTheReserve(t *testing.T) {
 			t.Errorf("left are %v, complete %v", left, c.inSync)
 		}
 	}
+}
+
+// overflowing is a connection with which each attempt ends as on a full disk.
+type overflowing struct {
+	io.ReadCloser
+	used bool
+}
+
+func (o *overflowing) Write([]byte) (int, error) {
+	o.used = true
+	return 0, syscall.ENOSPC
+}
+
+func TestCopyTriesAgainWhenThereMayBeSpace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		y := New(filepath.Join(t.TempDir(), "v"), 0, nil, slog.New(slog.DiscardHandler))
+		for i, step := range []struct {
+			after time.Duration
+			free  uint64
+			tries bool
+		}{
+			{0, 8 << 30, true}, // measured before the disk was full, or after
+			{time.Second, 8 << 30, false},
+			{firstFullTime, 8 << 30, true},
+			{firstFullTime, 8 << 30, false},
+			{time.Second, 0, false},
+			{time.Second, 7 << 30, true},
+			{fullTime, 7 << 30, true},
+		} {
+			time.Sleep(step.after)
+			y.free = func() uint64 { return step.free }
+			c := new(overflowing)
+			if err := y.Receive(c); c.used != step.tries {
+				t.Errorf("step %d: %v", i, err)
+			}
+		}
+	})
 }

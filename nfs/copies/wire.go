@@ -101,9 +101,9 @@ type Copy struct {
 	heard   time.Time // when a primary may have got the last answer
 	backlog backlog   // empty outside of Receive
 
-	free    func() uint64 // bytes on the disk that a new copy may use
-	refused time.Time     // when they were too few
-	had     uint64        // how many there were after that
+	free  func() uint64 // bytes on the disk that a new copy may use
+	retry time.Time     // if they were too few: when to try again
+	had   uint64        // the fewest that there were since then
 }
 
 // New returns the copy in a directory, which may be missing. Nobody else may use the directory before
@@ -184,23 +184,32 @@ func (y *Copy) CloseWithin(d time.Duration) error {
 // Receive keeps the copy up to date until the connection of the primary ends. If there is none, or one
 // that cannot be continued, it makes a new one. The error wraps ENOSPC if that would fill the disk. It may close c.
 func (y *Copy) Receive(c io.ReadWriteCloser) error {
-	if time.Since(y.refused) < fullTime && y.free() < y.had+moreSpace {
-		return fmt.Errorf("there is still no space for the copy: %w", syscall.ENOSPC)
+	if time.Now().Before(y.retry) {
+		free := y.free()
+		if y.had = min(y.had, free); free < y.had+moreSpace {
+			return fmt.Errorf("there is still no space for the copy: %w", syscall.ENOSPC)
+		}
 	}
 	err := y.receive(c)
 	if errors.Is(err, syscall.ENOSPC) {
 		err = errors.Join(err, os.RemoveAll(y.beside(".new-")))
-		y.refused, y.had = time.Now(), y.free()
+		wait := fullTime
+		if time.Since(y.retry) > fullTime {
+			wait = firstFullTime
+		}
+		y.retry, y.had = time.Now().Add(wait), y.free()
 		y.log.Warn("there is no space for a copy of a volume; free some on this disk", "dir", y.dir, "err", err)
 	}
 	return err
 }
 
 // After a copy did not fit, the next attempt waits for fullTime, or until there is moreSpace. Otherwise the disk would be
-// filled again and again, and the volumes that this node serves could not be written.
+// filled again and again, and the volumes that this node serves could not be written. The first wait is shorter: whoever
+// has filled the disk may have freed it again before it was measured.
 const (
-	fullTime  = 10 * time.Minute
-	moreSpace = 32 << 20 // bytes
+	firstFullTime = 30 * time.Second
+	fullTime      = 10 * time.Minute
+	moreSpace     = 32 << 20 // bytes
 )
 
 // fitting reads the messages of a new copy while the disk has space for another one.

@@ -566,7 +566,11 @@ func TestDiskFillsUpWhileAlone(t *testing.T) {
 				must(t, unix.Statfs(disk, &st))
 				must(t, unix.Fallocate(int(other.Fd()), 0, 0, int64(st.Bavail)*st.Bsize-60<<20))
 				time.AfterFunc(time.Second, a.heal)
-				if err := commit(r, a, f); err != syscall.EIO {
+				want := syscall.EIO // the log has a refusal without its cause
+				if how == "reply" {
+					want = syscall.ENOSPC
+				}
+				if err := commit(r, a, f); err != want {
 					t.Errorf("commit of data for which there is no room: %v", err)
 				}
 				must(t, other.Truncate(0))
