@@ -30,13 +30,25 @@ var _ api.Checkups = apiCluster{} // the API checks for it at run time
 
 func (n *Node) apiCluster() apiCluster { return apiCluster{n.checkup, n.logs, n.shell, n} }
 
-func (c apiCluster) Self() string                   { return c.n.cfg.ID }
-func (c apiCluster) Leader() string                 { return c.n.ready.Leader() }
-func (c apiCluster) Fresh() bool                    { return c.n.core.Fresh() }
-func (c apiCluster) Sync(ctx context.Context) error { return core.Unavailable(c.n.core.Linearize(ctx)) }
-func (c apiCluster) Alive(node string) bool         { return c.n.members.Alive(node) }
-func (c apiCluster) VIPHolder() string              { return c.n.vip.Holder() }
-func (c apiCluster) Votes() []string                { return c.n.voters() }
+func (c apiCluster) Self() string           { return c.n.cfg.ID }
+func (c apiCluster) Leader() string         { return c.n.ready.Leader() }
+func (c apiCluster) Fresh() bool            { return c.n.core.Fresh() }
+func (c apiCluster) Alive(node string) bool { return c.n.members.Alive(node) }
+func (c apiCluster) VIPHolder() string      { return c.n.vip.Holder() }
+func (c apiCluster) Votes() []string        { return c.n.voters() }
+
+// syncTime limits Sync, also for requests that may take hours.
+const syncTime = 20 * time.Second
+
+func (c apiCluster) Sync(ctx context.Context) error {
+	if c.n.checkup.Stuck(c.n.cfg.ID) {
+		return model.Errorf(model.CodeUnavailable, "the state of %s is not current", c.n.cfg.Name).Because("this master cannot write its log to disk").
+			Try("run the command on another master; see what the disk needs: appliance doctor")
+	}
+	ctx, cancel := context.WithTimeout(ctx, syncTime)
+	defer cancel()
+	return core.Unavailable(c.n.core.Linearize(ctx))
+}
 
 func (c apiCluster) Confirm(ctx context.Context) (time.Time, bool) { return c.n.ready.Confirm(ctx) }
 

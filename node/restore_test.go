@@ -12,6 +12,7 @@ import (
 
 	"appliance/node/access"
 	"appliance/node/api"
+	"appliance/node/checkup"
 	"appliance/node/config"
 	"appliance/node/core"
 	"appliance/node/membership"
@@ -99,7 +100,7 @@ func (p *peerNode) api() http.Handler {
 }
 
 func (p *peerNode) server() (*Node, *api.Server) {
-	n := &Node{cfg: config.Config{ID: p.id}, core: p.core, store: p.store, access: access.Control{Store: p.store, Sync: p.core.Linearize}}
+	n := &Node{cfg: config.Config{ID: p.id}, core: p.core, store: p.store, checkup: new(checkup.Service), access: access.Control{Store: p.store, Sync: p.core.Linearize}}
 	n.voter, _ = p.core.(*core.Voter)
 	n.members = membership.New(n.cfg, n.store, quiet())
 	n.trust = &trust.Keeper{Config: trust.Config{Keys: p.keys, Store: p.store}}

@@ -41,7 +41,9 @@ func (n *Node) leads() bool { return n.core.LeaderID() == n.cfg.ID }
 // readSample reads the figures that the doctor examines.
 func (n *Node) readSample(s *doctor.Sample, all bool) {
 	s.Node, s.Master, s.Version = n.cfg.Name, n.voter != nil, n.version
-	n.ready.NoteLeader(time.Now())
+	if !n.checkup.Stuck(n.cfg.ID) { // else it has a leader, but gets nothing new
+		n.ready.NoteLeader(time.Now())
+	}
 	if p, err := pressure.Read(); err == nil {
 		s.Load.CPU, s.Load.IO = p.CPU, p.IO
 	}

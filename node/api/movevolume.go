@@ -56,7 +56,7 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 			return s.awaitServed(ctx, name, n.ID)
 		}
 	}
-	to, err := s.moveTarget(snap, v, in.To)
+	to, err := s.moveTarget(ctx, snap, v, in.To)
 	if err != nil {
 		return nil, err
 	}
@@ -74,7 +74,7 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 		case v != nil && v.Primary != from:
 			return nil, model.Errorf(model.CodeConflict, "volume %s has moved to %s instead", name, nodeName(snap, v.Primary)).Because("another move was faster, or its master has failed").Try("see why: appliance events")
 		case v == nil || v.Next != to:
-			return nil, model.Errorf(model.CodeConflict, "volume %s did not move", name).Because("%s does not answer, or its copy is not complete any more", nodeName(snap, to)).Try("see where complete copies are: appliance volumes")
+			return nil, model.Errorf(model.CodeConflict, "volume %s did not move", name).Because("%s does not answer, its disk fails, or its copy is not complete any more", nodeName(snap, to)).Try("see which: appliance doctor")
 		}
 		if snap.Wait(ctx, state.Volumes.Name) != nil {
 			return nil, model.Errorf(model.CodeUnavailable, "volume %s has not moved yet", name).Because("%s, which serves it, has not done so in %s", nodeName(snap, v.Primary), moveTime).
@@ -131,18 +131,21 @@ func (s *Server) forceMove(ctx context.Context, v *model.Volume, to, name string
 }
 
 // moveTarget returns the id of the node that shall serve the volume.
-func (s *Server) moveTarget(snap *state.Snapshot, v *model.Volume, name string) (string, error) {
+func (s *Server) moveTarget(ctx context.Context, snap *state.Snapshot, v *model.Volume, name string) (string, error) {
 	for n := range state.Masters(snap) {
 		if n.Name == name && n.ID != v.Primary && slices.Contains(v.Members, n.ID) && !s.Cluster.Alive(n.ID) {
 			return "", model.Errorf(model.CodeUnavailable, "volume %s cannot move to %s", v.Name, name).Because("%s does not answer", name).Try("start it, or name another master: appliance status")
 		}
 	}
+	var fit []string
 	for _, id := range v.InSync {
 		if id != v.Primary && (name == "" && s.Cluster.Alive(id) || name != "" && nodeName(snap, id) == name) {
-			return id, nil
+			fit = append(fit, id)
 		}
 	}
 	switch {
+	case len(fit) > 0:
+		return s.Volumes.FirstWithSpace(ctx, fit), nil
 	case name == "":
 		return "", model.Errorf(model.CodeConflict, "volume %s cannot move", v.Name).Because("no other master that answers has a complete copy").Try("see where copies are: appliance volumes")
 	case nodeName(snap, v.Primary) == name:

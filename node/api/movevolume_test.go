@@ -25,6 +25,8 @@ type reported struct {
 
 func (r reported) Status(context.Context) map[string]model.VolumeStatus { return r.status }
 
+func (reported) FirstWithSpace(_ context.Context, masters []string) string { return masters[0] }
+
 func (reported) HasCopy(_ context.Context, _ *model.Volume, node string) error {
 	if node != "id-mm2" {
 		return errors.New("it has none")

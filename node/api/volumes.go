@@ -23,6 +23,8 @@ type Volumes interface {
 	Clone(ctx context.Context, from, to string, replace bool) error
 	// HasCopy returns an error unless a master answers and has data of a volume, which may be outdated.
 	HasCopy(ctx context.Context, vol *model.Volume, node string) error
+	// FirstWithSpace returns the first of one or more masters whose disk works and has enough space, or else the one with most.
+	FirstWithSpace(ctx context.Context, masters []string) string
 	// Status returns what the primaries know about their volumes, by identity.
 	Status(ctx context.Context) map[string]model.VolumeStatus
 	// Snapshot is Clone to a volume with the same settings, whose name it returns.

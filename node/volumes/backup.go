@@ -233,7 +233,7 @@ func (c *careful) Read(p []byte) (int, error) {
 	if c.allowed <= 0 {
 		disk, err := doctor.ReadDisk(c.dir)
 		if err == nil && disk.Free < max(disk.Size/20, reserve(disk.Size)+4*carefulStep) {
-			err = model.Errorf(model.CodeExhausted, "the disk of this master is too small").Because("only %d of %d MiB are free", disk.Free>>20, disk.Size>>20).Try("restore on a master with more space")
+			err = model.Errorf(model.CodeExhausted, "the disk of this master has too little space").Because("only %d of %d MiB are free", disk.Free>>20, disk.Size>>20).Try("free some, or run the command on a master that has more")
 		}
 		if err != nil {
 			return 0, err

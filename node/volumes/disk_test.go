@@ -37,6 +37,7 @@ type master struct {
 	busy *sync.Mutex // while it is held, the master gives up no volume
 	deaf *sync.Mutex // while it is held, it accepts connections of primaries, and says nothing
 	late chan func() // a change of the state that it gets only by the next Sync
+	lost *sync.Map   // ids of the nodes that it takes for lost
 }
 
 // masters returns connected masters that serve volumes.
@@ -55,6 +56,8 @@ func mastersOn(t *testing.T, c *commandtest.Cluster, disk func() string, names .
 		v.Node = config.Config{ID: "id-" + name, Name: name, Role: model.RoleMaster, Data: t.TempDir(), Run: t.TempDir()}
 		v.Dialer, v.Alive = wire.NewDialer(keys), func(string) bool { return true }
 		busy, deaf, late := new(sync.Mutex), new(sync.Mutex), make(chan func(), 1)
+		lost := new(sync.Map)
+		v.Lost = func(id string) bool { _, is := lost.Load(id); return is }
 		v.Sync = func(context.Context) error {
 			select {
 			case apply := <-late:
@@ -86,7 +89,7 @@ func mastersOn(t *testing.T, c *commandtest.Cluster, disk func() string, names .
 		server.Handle(wire.NFS, v.Serve)
 		server.HandleHTTP(rpc)
 		c.Must(&command.RegisterNode{Node: model.Node{ID: v.Node.ID, Name: name, Role: model.RoleMaster, Apps: true, Status: model.NodeReady, Level: command.Speaks, Addr: wiretest.Serve(t, server)}})
-		out[name] = master{v, dir, busy, deaf, late}
+		out[name] = master{v, dir, busy, deaf, late, lost}
 	}
 	for _, v := range out {
 		var all errgroup.Group

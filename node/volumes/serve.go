@@ -241,6 +241,10 @@ func (v *Service) hand(ctx context.Context, vol *model.Volume, why string, candi
 		if now == nil || now.Primary != v.Node.ID || !slices.Contains(now.InSync, to) {
 			continue
 		}
+		if v.Lost(to) { // it may answer, and yet never learn that it shall serve the volume
+			unfit = fmt.Errorf("%w: node %s does not answer, or cannot write its log", errUnfit, to)
+			continue
+		}
 		// Without writes, nobody has noticed if that master is gone or has an older disk.
 		if at, err := v.position(ctx, v.Store.Snapshot(), to, now); err != nil || at.LSN < own.LSN {
 			unfit = fmt.Errorf("%w: node %s: %w", errUnfit, to, cmp.Or(err, errors.New("it lacks changes")))

@@ -234,6 +234,21 @@ func TestIdleVolumeGoesToTheGoodCopy(t *testing.T) {
 	}
 }
 
+// A master that cannot write the cluster's log still tells the position of its copy.
+func TestVolumeIsNotHandedToALostMaster(t *testing.T) {
+	c := commandtest.New()
+	m := masters(t, c, "mm1", "mm2")["mm1"]
+	volume := replicated(t, c, "data")
+	m.lost.Store("id-mm2", true)
+	vol := volume()
+	c.Must(&command.MoveVolume{Name: "data", Epoch: vol.Epoch, Primary: vol.Primary, InSync: vol.InSync, Members: vol.Members, Next: "id-mm2"})
+	eventually(t, "the move ends", func() bool { return volume().Next == "" })
+	if volume().Primary != "id-mm1" {
+		t.Fatal("it has moved")
+	}
+	eventually(t, "it accepts writes", func() bool { return m.write(t, volume(), "f", []byte("x")) == nil })
+}
+
 // Asking the copies for their positions ends their connections. A request that notices it must not leave the bad disk alone
 // with the volume.
 func TestMasterWithAHungDiskGivesUpNoCopy(t *testing.T) {

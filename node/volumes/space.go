@@ -60,9 +60,8 @@ func (v *Service) masterWithSpace(ctx context.Context, vol *model.Volume) (best 
 	return best
 }
 
-// firstWithSpace returns the first of some masters that has enough space for a new volume, or else the one with most. A
-// volume that its first primary cannot create has no copy that could take over.
-func (v *Service) firstWithSpace(ctx context.Context, masters []string) string {
+// FirstWithSpace returns the first of one or more masters whose disk works and has enough space, or else the one with most.
+func (v *Service) FirstWithSpace(ctx context.Context, masters []string) string {
 	best, most := masters[0], uint64(0)
 	for _, id := range masters {
 		if len(masters) == 1 || most >= enoughSpace {

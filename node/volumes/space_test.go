@@ -55,7 +55,7 @@ func TestNewVolumeGoesToAMasterWithSpace(t *testing.T) {
 		want   string
 	}{{"mm1", 300 << 20, "id-mm1"}, {"mm1", 1 << 20, "id-mm2"}, {"mm2", 100 << 20, "id-mm3"}, {"mm3", 50 << 20, "id-mm2"}} {
 		fillDisk(t, all[step.master], step.left)
-		if got := all["mm1"].firstWithSpace(t.Context(), []string{"removed", "id-mm1", "id-mm2", "id-mm3"}); got != step.want {
+		if got := all["mm1"].FirstWithSpace(t.Context(), []string{"removed", "id-mm1", "id-mm2", "id-mm3"}); got != step.want {
 			t.Errorf("%+v: it goes to %s", step, got)
 		}
 	}

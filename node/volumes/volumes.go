@@ -411,7 +411,7 @@ func (v *Service) Create(ctx context.Context, vol model.Volume) error {
 	if len(masters) == 0 {
 		return model.Errorf(model.CodeUnplaceable, "no master is available to serve volume %s", vol.Name)
 	}
-	vol.Primary = v.firstWithSpace(ctx, masters)
+	vol.Primary = v.FirstWithSpace(ctx, masters) // if that cannot create it, there is no copy to take over
 	_, err := command.Do(ctx, v.Proposer, &command.PutVolume{Volume: begin(snap, vol)})
 	return err
 }

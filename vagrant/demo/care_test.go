@@ -120,6 +120,8 @@ func TestFullMaster(t *testing.T) {
 	for _, name := range []string{"old", "first", "second"} {
 		c.must("volumes", "cp", c.o.ClusterFile, name+":/file")
 	}
+	c.eventually(func(ctx context.Context) error { return c.prints(ctx, "D006 mm3", "doctor") })
+	c.refuses("cannot write its log", "lab", "exec", "mm3", "--", "appliance", "volumes", "snapshot", "old")
 	c.must("chaos", "heal", "--dir", c.o.Dir)
 	c.volume("old")
 }
