@@ -10,12 +10,12 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"math"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 
 	"appliance/nfs/buffer"
@@ -97,34 +97,31 @@ func (v *Volume) putLog(put Part, from uint64) error {
 		return err
 	}
 	for _, s := range after(segs, from) {
-		// A restore would take damage for the end of the log, and have data with only some of the later changes.
-		if err := v.ReadLog(max(from, s.first-1), min(lsn, s.last), func([]byte, uint64) error { return nil }); err != nil {
-			return err
+		if s.first > lsn+1 {
+			break
 		}
-		limit, known := v.wal.length(s)
-		if !known {
-			limit = math.MaxInt64
-		}
-		if err := putFile(put, s.path, limit); err != nil {
+		if err := v.putRecords(put, max(from, s.first-1), min(lsn, s.last)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// putFile copies a file as long as it is now, or up to a limit; the rest may be an incomplete record.
-func putFile(put Part, path string, limit int64) error {
-	f, err := os.Open(path)
-	if err != nil {
+// putRecords copies the records after an LSN up to another one, as a segment. They are verified: a restore would take damage
+// for the end of the log, and have data with only some of the later changes.
+func (v *Volume) putRecords(put Part, after, to uint64) error {
+	var size int64
+	if err := v.ReadLog(after, to, func(frames []byte, _ uint64) error { size += int64(len(frames)); return nil }); err != nil {
 		return err
 	}
-	defer f.Close()
-	st, err := f.Stat()
-	if err != nil {
-		return err
-	}
-	size := min(st.Size(), limit)
-	return put(filepath.Base(path), size, io.LimitReader(f, size))
+	r, w := io.Pipe()
+	var reading sync.WaitGroup
+	reading.Go(func() {
+		w.CloseWithError(v.ReadLog(after, to, func(frames []byte, _ uint64) error { _, err := w.Write(frames); return err }))
+	})
+	defer reading.Wait()
+	defer r.Close()
+	return put(segmentPath("", after+1), size, r)
 }
 
 // dataReader reads the first bytes of a file, verified, and zeros where it is shorter by now: the

@@ -248,3 +248,33 @@ func TestBackupWithDamagedLog(t *testing.T) {
 		})
 	}
 }
+
+// Earlier records would double the size of what was written lately, and keep the data of deleted files.
+func TestBackupHasOnlyTheLogSinceItsBeginning(t *testing.T) {
+	for _, busy := range []bool{false, true} {
+		v := open(t, t.TempDir(), Options{})
+		defer v.Close()
+		put(t, v, create(t, v, "deleted"), 0, []byte("secret"))
+		unlink(t, v, "deleted")
+		ino, dir := create(t, v, "f"), t.TempDir()
+		err := v.Backup(func(name string, size int64, r io.Reader) error {
+			if busy && name == snapshotName {
+				put(t, v, ino, 0, []byte("meanwhile"))
+			}
+			var got bytes.Buffer
+			err := restorePart(dir, name, size, io.TeeReader(r, &got))
+			if strings.Contains(got.String(), "secret") {
+				t.Errorf("%s has the deleted file", name)
+			}
+			return err
+		})
+		if err := errors.Join(err, FinishRestore(dir)); err != nil {
+			t.Fatal(err)
+		}
+		copied := open(t, dir, Options{})
+		defer copied.Close()
+		if got := content(t, copied, ino); !bytes.Equal(got, content(t, v, ino)) {
+			t.Errorf("the file has %q", got)
+		}
+	}
+}
