@@ -110,8 +110,8 @@ func (a *app) backupPassword(file string) (string, error) {
 func (a *app) backupCreateCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "create REPOSITORY", Short: "Make a backup, and the repository if there is none", Args: cobra.ExactArgs(1),
 		Long: `Make a backup, and the repository if there is none. You choose its password then; use
-at least 8 characters. A backup that was interrupted is continued by the next one. The
-exit code is 1 if a part could not be read or is damaged, or a command of an app has
+at least 8 characters. After an interruption, the next backup stores up to 1 GiB again.
+The exit code is 1 if a part could not be read or is damaged, or a command of an app has
 failed; the backup has the others. A directory for the repository must exist already.`,
 		Example: "  appliance backup create /mnt/backup --keep 30"}
 	request := a.backupFlags(cmd, true)
@@ -205,7 +205,7 @@ repository can be read.`,
 				p.Line("restored %s from %s: %s, %s", out.Cluster, from, ui.Count(out.Apps, "app"), ui.Count(len(out.Volumes), "volume"))
 			} else {
 				made := strings.Join(out.Volumes, " ")
-				p.Line("volume %s has what %s had at %s", made, *volume, from)
+				p.Line("volume %s has what %s had during the backup that began at %s", made, *volume, from)
 				p.Line("to put it back, stop the apps that use it, then: appliance volumes restore %s %s", *volume, made)
 			}
 			if len(out.Empty) > 0 {

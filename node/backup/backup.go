@@ -189,7 +189,7 @@ func (s *Service) Create(ctx context.Context, p Place, keep int, report func(str
 	case err != nil:
 		s.failed(ctx, p, b, err.Error())
 	case b.Flaws() != "":
-		s.failed(ctx, p, b, "the last one is not complete: "+b.Flaws())
+		s.failed(ctx, p, b, "the last one is not complete: "+b.Flaws()+" (the log of the master that made it says why)") // what a hook prints may be secret
 	}
 	return b, err
 }

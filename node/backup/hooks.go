@@ -186,7 +186,7 @@ func (w *writer) hook(ctx context.Context, when, app string, in *model.Task, arg
 func (s *Service) run(ctx context.Context, in *model.Task, args []string, limit time.Duration, insist bool) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	var said restic.FirstWords
+	var said restic.LastWords
 	code, err := s.Exec(ctx, in, args, &said)
 	for insist && ctx.Err() == nil && s.unreached(in, err) {
 		if sleep.For(ctx, time.Second) != nil {

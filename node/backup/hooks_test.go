@@ -220,3 +220,14 @@ func TestVolumeIsCopiedFromItsNextMaster(t *testing.T) {
 		t.Error("it is not restored:", err)
 	}
 }
+
+func TestErrorOfAHookHasTheEndOfItsOutput(t *testing.T) {
+	s := Service{Config{Exec: func(_ context.Context, _ *model.Task, _ []string, stderr io.Writer) (int, error) {
+		fmt.Fprint(stderr, strings.Repeat("dumping a table\n", 1000))
+		fmt.Fprintln(stderr, "no space")
+		return 3, nil
+	}}}
+	if got := fmt.Sprint(s.run(t.Context(), nil, nil, time.Minute, false)); !strings.HasSuffix(got, "table no space") || len(got) > 2000 {
+		t.Errorf("%d bytes: %.50s", len(got), got)
+	}
+}

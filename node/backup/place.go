@@ -110,7 +110,7 @@ func (p Place) explain(err error) error {
 	}
 	out := model.Errorf(model.CodeUnavailable, "the backups in %s cannot be used", p.Repository).Because("%v", err)
 	if strings.HasPrefix(p.Repository, sftp) {
-		out = out.Try("log in once as root on this master with the program ssh, which must know the host and have a key without a passphrase")
+		out = out.Try("see whether the server runs, and log in once as root on this master with the program ssh, which must know the host and have a key without a passphrase")
 	} else if errors.As(err, new(x509.UnknownAuthorityError)) {
 		out = out.Try("if the server has a private CA, set AWS_CA_BUNDLE to the file with its certificate, where you set the credentials")
 	}

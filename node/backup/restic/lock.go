@@ -26,11 +26,26 @@ const (
 	lockRefresh = 5 * time.Minute
 	// lockSettle is how long another program may need between its look for locks and its own lock.
 	lockSettle = 200 * time.Millisecond
+	// unlockTime limits the removal of a lock after an error, since that may be an outage of the storage.
+	unlockTime = 10 * time.Second
 )
+
+// abandoned has the locks that this process does not need, but may have left in a storage that did not answer. It need not
+// wait until they are stale.
+var abandoned sync.Map // ID -> since when
+
+func abandon(id ID) {
+	for old, since := range abandoned.Range {
+		if time.Since(since.(time.Time)) > lockStale {
+			abandoned.Delete(old)
+		}
+	}
+	abandoned.Store(id, time.Now())
+}
 
 // Locked calls fn while the repository is locked. Several programs may add and read at the same
 // time; exclusive is for removing. If the lock cannot be renewed in time, the context of fn ends.
-func (r *Repository) Locked(ctx context.Context, exclusive bool, fn func(context.Context) error) error {
+func (r *Repository) Locked(ctx context.Context, exclusive bool, fn func(context.Context) error) (err error) {
 	if err := r.free(ctx, exclusive, ID{}); err != nil {
 		return err
 	}
@@ -45,8 +60,11 @@ func (r *Repository) Locked(ctx context.Context, exclusive bool, fn func(context
 	defer func() {
 		cancel(nil)
 		renewing.Wait()
-		// If this fails, the lock is stale soon.
-		_ = r.storage.Remove(context.WithoutCancel(ctx), lockDir+"/"+r.lock.Swap(nil).String())
+		limit := callTimeout
+		if err != nil {
+			limit = unlockTime
+		}
+		r.removeLock(ctx, *r.lock.Swap(nil), limit)
 	}()
 	time.Sleep(lockSettle)
 	if err := r.free(ctx, exclusive, id); err != nil {
@@ -76,7 +94,20 @@ func (r *Repository) Reading(ctx context.Context, fn func(context.Context) error
 
 func (r *Repository) putLock(ctx context.Context, exclusive bool) (ID, error) {
 	host, _ := os.Hostname() // for people
-	return r.saveDocument(ctx, lockDir, lock{Time: time.Now(), Exclusive: exclusive, Hostname: host, Username: "root", PID: os.Getpid()})
+	id, err := r.saveDocument(ctx, lockDir, lock{Time: time.Now(), Exclusive: exclusive, Hostname: host, Username: "root", PID: os.Getpid()})
+	if err != nil {
+		abandon(id)
+	}
+	return id, err
+}
+
+// removeLock tries that for some time, also if ctx has ended.
+func (r *Repository) removeLock(ctx context.Context, id ID, limit time.Duration) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
+	defer cancel()
+	if r.storage.Remove(ctx, lockDir+"/"+id.String()) != nil {
+		abandon(id)
+	}
 }
 
 // renew replaces the lock until ctx ends. One that was removed stays so.
@@ -102,7 +133,7 @@ func (r *Repository) renew(ctx context.Context, cancel context.CancelCauseFunc, 
 			expiry.Reset(valid - time.Since(made))
 			spare = r.lock.Swap(&next)
 		}
-		_ = r.storage.Remove(context.WithoutCancel(ctx), lockDir+"/"+spare.String()) // or it becomes stale
+		r.removeLock(ctx, *spare, callTimeout)
 	}
 }
 
@@ -141,7 +172,9 @@ func (r *Repository) free(ctx context.Context, exclusive bool, own ID) error {
 		} else if err != nil {
 			return err
 		}
-		if time.Since(l.Time) > lockStale {
+		if _, ours := abandoned.Load(id); ours {
+			_ = r.storage.Remove(ctx, f.Name) // for others
+		} else if time.Since(l.Time) > lockStale {
 			if err := r.storage.Remove(ctx, f.Name); err != nil {
 				return err
 			}

@@ -678,3 +678,48 @@ func TestDamagedLocks(t *testing.T) {
 		t.Error("a changed one:", err)
 	}
 }
+
+// outage is a Storage whose server removes nothing while it is down, and stores without an answer.
+type outage struct {
+	Storage
+	down atomic.Bool
+}
+
+func (o *outage) Save(ctx context.Context, name string, data []byte) error {
+	if err := o.Storage.Save(ctx, name, data); err != nil || !o.down.Load() {
+		return err
+	}
+	return temporary{syscall.ECONNRESET}
+}
+
+func (o *outage) Remove(ctx context.Context, name string) error {
+	if o.down.Load() {
+		return temporary{syscall.ECONNREFUSED}
+	}
+	return o.Storage.Remove(ctx, name)
+}
+
+func TestOwnLocksDoNotOutlastAnOutage(t *testing.T) {
+	o := &outage{Storage: Dir(t.TempDir())}
+	r, next := create(t, &remote{Storage: o}), reopen(t, o)
+	synctest.Test(t, func(t *testing.T) {
+		for _, when := range []string{"locking", "renewing", "unlocking"} {
+			o.down.Store(when == "locking")
+			var failed time.Time
+			_ = r.Locked(t.Context(), true, func(context.Context) error {
+				if o.down.Store(true); when == "renewing" {
+					time.Sleep(3 * lockRefresh / 2)
+				}
+				failed = time.Now()
+				return syscall.ECONNREFUSED
+			})
+			if took := time.Since(failed); !failed.IsZero() && took > 15*time.Second {
+				t.Errorf("%s: the error is %s late", when, took)
+			}
+			o.down.Store(false)
+			if err := next.Locked(t.Context(), true, func(context.Context) error { return nil }); err != nil {
+				t.Errorf("%s: %v", when, err)
+			}
+		}
+	})
+}

@@ -71,20 +71,21 @@ func SFTP(address string) (Storage, error) {
 type sshConn struct {
 	*sftp.Client
 	cmd  *exec.Cmd
-	said FirstWords
+	said LastWords
 }
 
-// FirstWords keeps the first bytes of what is written, for errors.
-type FirstWords []byte
+// LastWords keeps the last bytes of what is written, for errors.
+type LastWords []byte
 
 // Write implements io.Writer.
-func (f *FirstWords) Write(p []byte) (int, error) {
-	*f = append(*f, p[:min(len(p), 1000-len(*f))]...)
+func (l *LastWords) Write(p []byte) (int, error) {
+	*l = append(*l, p...)
+	*l = (*l)[max(0, len(*l)-1000):]
 	return len(p), nil
 }
 
 // String returns them as one line. ssh and progress bars end theirs with a carriage return.
-func (f *FirstWords) String() string { return strings.Join(strings.Fields(string(*f)), " ") }
+func (l *LastWords) String() string { return strings.Join(strings.Fields(string(*l)), " ") }
 
 func dialSSH(ctx context.Context, args []string) (*sshConn, error) {
 	c := &sshConn{cmd: exec.Command("ssh", args...)}
