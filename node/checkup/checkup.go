@@ -52,8 +52,9 @@ type Service struct {
 	Watchdogs *health.Watchdogs
 	Client    *http.Client // to other nodes
 
-	badDisks sync.Map    // id of a master whose last report was that it cannot write its log -> badDisk
-	quorum   atomic.Bool // most voters answer, and are not among them
+	badLogs  sync.Map    // id of a master whose last report was that it cannot write its log -> badLog
+	badDisks sync.Map    // id of a node whose last report was that, or a full disk -> when the first such report was seen
+	quorum   atomic.Bool // most voters answer, and are not in badLogs
 }
 
 // ServeHTTP answers other nodes with the findings of this one.

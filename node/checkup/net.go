@@ -81,7 +81,7 @@ func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 			continue
 		}
 		member := doctor.Member{Name: m.Name, Version: m.Version, Alive: c.Members.Answers(m.ID), Down: m.Status == model.NodeDown}
-		member.Hung = c.badDisk(m.ID).hangs
+		member.Hung = c.badLog(m.ID).hangs
 		if m.ID != c.ID && !m.StartedAt.IsZero() {
 			_, member.Since = c.Gossip.Alive(m.ID)
 		}
@@ -105,15 +105,15 @@ func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 	}
 }
 
-// badDisk is a master's report that the disk of its log hangs or refuses writes; zero: there is none.
-type badDisk struct {
+// badLog is a master's report that the disk of its log hangs or refuses writes; zero: there is none.
+type badLog struct {
 	since time.Time // when the first such report was seen
 	hangs bool
 }
 
-func (c *Service) badDisk(id string) badDisk {
-	last, _ := c.badDisks.Load(id)
-	disk, _ := last.(badDisk)
+func (c *Service) badLog(id string) badLog {
+	last, _ := c.badLogs.Load(id)
+	disk, _ := last.(badLog)
 	return disk
 }
 
@@ -124,14 +124,19 @@ func (c *Service) noteDisks(rows []gossip.Row, voters []string, answers func(id 
 			return slices.Contains(row.Alerts, gossip.Alert{Code: uint16(code), Error: true})
 		}
 		if hangs := reports(doctor.DiskHangs); hangs || reports(doctor.DiskRefuses) {
-			c.badDisks.Store(row.From, badDisk{cmp.Or(c.badDisk(row.From).since, time.Now()), hangs})
+			c.badLogs.Store(row.From, badLog{cmp.Or(c.badLog(row.From).since, time.Now()), hangs})
+		} else {
+			c.badLogs.Delete(row.From)
+		}
+		if slices.ContainsFunc([]doctor.Code{doctor.DiskSpace, doctor.DiskInodes, doctor.DiskHangs, doctor.DiskRefuses}, reports) {
+			c.badDisks.LoadOrStore(row.From, time.Now())
 		} else {
 			c.badDisks.Delete(row.From)
 		}
 	}
 	good := 0
 	for _, id := range voters {
-		if answers(id) && c.badDisk(id).since.IsZero() {
+		if answers(id) && c.badLog(id).since.IsZero() {
 			good++
 		}
 	}
@@ -144,8 +149,14 @@ const stuckTime = 1500 * time.Millisecond
 // Stuck reports whether a master keeps reporting that it cannot write its log, while the others can go on without it. It
 // still answers, but learns of no change of the cluster's state. Safe for concurrent use.
 func (c *Service) Stuck(id string) bool {
-	since := c.badDisk(id).since
+	since := c.badLog(id).since
 	return !since.IsZero() && time.Since(since) >= stuckTime && c.quorum.Load()
+}
+
+// BadDisk reports whether a node has been reporting for a minute that a disk is full or fails. Safe for concurrent use.
+func (c *Service) BadDisk(id string) bool {
+	since, ok := c.badDisks.Load(id)
+	return ok && time.Since(since.(time.Time)) >= time.Minute
 }
 
 // present returns a node that has not left, or nil.

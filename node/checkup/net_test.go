@@ -26,15 +26,19 @@ func TestBadDiskIsKnownUntilTheNextReport(t *testing.T) {
 				}
 				time.Sleep(time.Second)
 			}
-			if note(slow); c.Stuck("mm1") || !c.Stuck("mm2") || c.badDisk("mm2").hangs != hangs {
+			if note(slow); c.Stuck("mm1") || !c.Stuck("mm2") || c.badLog("mm2").hangs != hangs {
 				t.Error("it is not known when its row has expired")
 			}
 			silent = "mm3"
 			if note(); c.Stuck("mm2") {
 				t.Error("it counts although nothing can be stored without it")
 			}
+			early := c.BadDisk("mm2")
+			if time.Sleep(time.Minute); early || !c.BadDisk("mm2") || c.BadDisk("mm1") {
+				t.Error("only this disk is bad, and only after a minute")
+			}
 			silent = ""
-			if note(gossip.Row{From: "mm2"}); c.Stuck("mm2") {
+			if note(gossip.Row{From: "mm2"}); c.Stuck("mm2") || c.BadDisk("mm2") {
 				t.Error("it still counts when it is back")
 			}
 		})

@@ -33,6 +33,9 @@ const (
 	// PathPosition is the path of ServePosition on every master.
 	PathPosition = "/rpc/volume/position"
 
+	// rebootTime is how long a master that is down keeps its copies: to catch up is much faster than to make new ones.
+	rebootTime = 5 * time.Minute
+
 	lookEvery     = 100 * time.Millisecond
 	watchEvery    = time.Second
 	positionTime  = time.Second      // for the answer of one master
@@ -111,14 +114,20 @@ func (v *Service) assign(ctx context.Context, snap *state.Snapshot) error {
 
 // members returns the masters that shall have a volume: those that have it, and others if they are too few.
 func (v *Service) members(masters []*model.Node, load map[string]int, vol *model.Volume) []string {
-	var ready, away []string
+	safe := slices.ContainsFunc(others(vol.InSync, vol.Primary), v.Alive) // it would survive the loss of its primary
+	var ready, away, full []string
 	for _, n := range masters {
+		member := slices.Contains(vol.Members, n.ID)
+		up := n.Status == model.NodeReady && (member || v.Alive(n.ID))
+		reboots := member && safe && n.Status == model.NodeDown && time.Since(n.StatusSince) < rebootTime
 		switch {
 		case n.ID == vol.Primary:
-		case n.Status == model.NodeReady && (slices.Contains(vol.Members, n.ID) || v.Alive(n.ID)):
+		case reboots, up && (slices.Contains(vol.InSync, n.ID) || !v.BadDisk(n.ID)):
 			ready = append(ready, n.ID)
-		case slices.Contains(vol.Members, n.ID):
+		case member:
 			away = append(away, n.ID) // it may return, and is replaced only if there is another one
+		case up:
+			full = append(full, n.ID)
 		}
 	}
 	cost := func(id string) int {
@@ -128,7 +137,7 @@ func (v *Service) members(masters []*model.Node, load map[string]int, vol *model
 		return load[id]
 	}
 	slices.SortStableFunc(ready, func(a, b string) int { return cost(a) - cost(b) })
-	out := append([]string{vol.Primary}, slices.Concat(ready, away)...)
+	out := append([]string{vol.Primary}, slices.Concat(ready, away, full)...)
 	out = out[:min(len(out), maxCopies)]
 	slices.Sort(out)
 	return out

@@ -3,6 +3,7 @@ package volumes
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 
 	"appliance/nfs/store"
 	"appliance/raft/command/commandtest"
+	"appliance/raft/model"
 	"appliance/raft/needs"
 )
 
@@ -57,6 +59,35 @@ func TestNewVolumeGoesToAMasterWithSpace(t *testing.T) {
 		fillDisk(t, all[step.master], step.left)
 		if got := all["mm1"].FirstWithSpace(t.Context(), []string{"removed", "id-mm1", "id-mm2", "id-mm3"}); got != step.want {
 			t.Errorf("%+v: it goes to %s", step, got)
+		}
+	}
+}
+
+// Master a serves a volume, and d has no copy.
+func TestWhenASpareMasterGetsACopy(t *testing.T) {
+	for name, c := range map[string]struct {
+		down                       time.Duration // for so long c has been
+		bad, members, inSync, want string
+	}{
+		"not for a reboot":                 {time.Minute, "", "abc", "ab", "abc"},
+		"after a long absence":             {rebootTime + time.Second, "", "abc", "ab", "abd"},
+		"at once if only one copy is left": {time.Minute, "", "abc", "ac", "abd"},
+		"for a full disk":                  {0, "c", "abc", "ab", "abd"},
+		"not while that copy is complete":  {0, "c", "abc", "abc", "abc"},
+		"not if it is full itself":         {0, "cd", "abc", "ab", "abc"},
+		"of a new volume":                  {0, "bc", "a", "a", "abd"},
+	} {
+		v := Service{Config: Config{Alive: func(id string) bool { return id != "c" || c.down == 0 }, BadDisk: func(id string) bool { return strings.Contains(c.bad, id) }}}
+		var all []*model.Node
+		for id := range strings.SplitSeq("abcd", "") {
+			all = append(all, &model.Node{ID: id, Status: model.NodeReady})
+		}
+		if c.down > 0 {
+			all[2].Status, all[2].StatusSince = model.NodeDown, time.Now().Add(-c.down)
+		}
+		vol := &model.Volume{Primary: "a", Members: strings.Split(c.members, ""), InSync: strings.Split(c.inSync, "")}
+		if got := strings.Join(v.members(all, nil, vol), ""); got != c.want {
+			t.Errorf("%s: the members are %s", name, got)
 		}
 	}
 }

@@ -242,7 +242,7 @@ func TestMembersOfAVolume(t *testing.T) {
 	master := func(id, status string) *model.Node {
 		return &model.Node{ID: id, Role: model.RoleMaster, Status: model.NodeStatus(status)}
 	}
-	v := &Service{Config: Config{Alive: func(id string) bool { return id != "silent" }}}
+	v := &Service{Config: Config{Alive: func(id string) bool { return id != "silent" }, BadDisk: func(string) bool { return false }}}
 	ready, down := string(model.NodeReady), string(model.NodeDown)
 	for _, c := range []struct {
 		name    string
