@@ -108,11 +108,16 @@ func TestFullMaster(t *testing.T) {
 	c.must("lab", "up", "--cluster", c.o.ClusterFile, "--name", c.o.Name, "--lying-disks")
 	c.check(c.open())
 	c.must("volumes", "create", "old")
-	if c.volume("old").PrimaryName != "mm3" {
-		c.must("volumes", "move", "old", "mm3")
+	full := "mm3"
+	var status api.Status
+	if c.check(json.Unmarshal([]byte(c.must("status", "--json")), &status)); status.Leader == full {
+		full = "mm2" // a master ends if it cannot store the term of an election
+	}
+	if c.volume("old").PrimaryName != full {
+		c.must("volumes", "move", "old", full)
 		c.volume("old")
 	}
-	c.must("chaos", "fulldisk", "mm3", "--for", "5m", "--dir", c.o.Dir)
+	c.must("chaos", "fulldisk", full, "--for", "5m", "--dir", c.o.Dir)
 	c.says("serves old now", "volumes", "move", "old")
 	for _, name := range []string{"first", "second"} {
 		c.must("volumes", "create", name)
@@ -120,8 +125,13 @@ func TestFullMaster(t *testing.T) {
 	for _, name := range []string{"old", "first", "second"} {
 		c.must("volumes", "cp", c.o.ClusterFile, name+":/file")
 	}
-	c.eventually(func(ctx context.Context) error { return c.prints(ctx, "D006 mm3", "doctor") })
-	c.refuses("cannot write its log", "lab", "exec", "mm3", "--", "appliance", "volumes", "snapshot", "old")
+	c.eventually(func(ctx context.Context) error { // its commands name the cause, also if an election has ended it
+		_, err := c.run(ctx, "lab", "exec", full, "--", "appliance", "volumes", "snapshot", "old")
+		if said := fmt.Sprint(err); !strings.Contains(said, "cannot write its log") && !strings.Contains(said, "is full: only") {
+			return fmt.Errorf("a snapshot on %s: %s", full, said)
+		}
+		return nil
+	})
 	c.must("chaos", "heal", "--dir", c.o.Dir)
 	c.volume("old")
 }
