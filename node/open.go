@@ -263,8 +263,7 @@ func (n *Node) blobMasters() []peer.Master {
 func (n *Node) openVolumes(context.Context) (err error) {
 	n.volumes, err = volumes.Open(volumes.Config{Node: n.cfg, Store: n.store, Proposer: n.proposer, Dialer: n.dialer,
 		Alive: n.members.Alive, Lost: func(node string) bool { return !n.members.Answers(node) || n.checkup.Stuck(node) },
-		BadDisk: func(node string) bool { return n.checkup.BadDisk(node) },
-		Leader:  n.core.LeaderID, Holder: func() string { return n.vip.Holder() },
+		BadDisk: n.checkup.BadDisk, Leader: n.core.LeaderID, Holder: func() string { return n.vip.Holder() },
 		Sync: n.core.Linearize, Log: n.log, Generation: n.recovery.Generation.Number})
 	if err != nil {
 		return err

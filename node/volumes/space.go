@@ -61,6 +61,7 @@ func (v *Service) masterWithSpace(ctx context.Context, vol *model.Volume) (best 
 }
 
 // FirstWithSpace returns the first of one or more masters whose disk works and has enough space, or else the one with most.
+// It takes and returns node ids, and waits up to a second for each master. If none answers, it returns the first.
 func (v *Service) FirstWithSpace(ctx context.Context, masters []string) string {
 	best, most := masters[0], uint64(0)
 	for _, id := range masters {

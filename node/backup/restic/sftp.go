@@ -74,7 +74,7 @@ type sshConn struct {
 	said LastWords
 }
 
-// LastWords keeps the last bytes of what is written, for errors.
+// LastWords keeps the last 1,000 bytes of what is written, for errors.
 type LastWords []byte
 
 // Write implements io.Writer.
