@@ -73,7 +73,8 @@ type Volumes interface {
 	Discard(model.Volume) error
 }
 
-// Service makes and restores backups. Only masters have one, since agents do not have the keys.
+// Service makes and restores backups. Only masters have one, since agents do not have the keys. Its methods tell their
+// progress to a function report, which must be safe for concurrent use.
 type Service struct{ Config }
 
 // The files of a backup. Anybody with the password can read them with restic, too.
@@ -178,7 +179,7 @@ func describe(s restic.Snapshot) Backup {
 //
 // If keep is not 0, it then deletes old backups of this cluster until that many are left, also if the disk is full.
 func (s *Service) Create(ctx context.Context, p Place, keep int, report func(string)) (Backup, error) {
-	storage, err := p.storage()
+	storage, err := p.storage(report)
 	if err != nil {
 		return Backup{}, err // not for the state: it may be an address with a password
 	}
@@ -548,7 +549,7 @@ func hasDamage(r io.Reader) bool {
 
 // List returns the backups of all clusters in a repository, the oldest first. It reports those that cannot be read.
 func (s *Service) List(ctx context.Context, p Place, report func(string)) ([]Backup, error) {
-	repo, err := p.open(ctx)
+	repo, err := p.open(ctx, report)
 	if err != nil {
 		return nil, err
 	}

@@ -693,7 +693,7 @@ func TestBackupIsNamedIfOldOnesCannotBeDeleted(t *testing.T) {
 	at := Place{Repository: t.TempDir(), Password: "correct horse"}
 	m := newMaster(t, "m")
 	first := m.create(t, at, 1)
-	storage, err := at.storage()
+	storage, err := at.storage(func(string) {})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -719,7 +719,7 @@ func TestLockIsDescribed(t *testing.T) {
 	at := Place{Repository: t.TempDir(), Password: "correct horse"}
 	m := newMaster(t, "m")
 	m.create(t, at, 0)
-	other, err := at.open(t.Context())
+	other, err := at.open(t.Context(), func(string) {})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -923,7 +923,7 @@ func TestDamageInTheRepositoryIsMended(t *testing.T) {
 				t.Errorf("there are %v, want %s", got, first)
 			}
 			m.create(t, at, 0)
-			repo, err := at.open(t.Context())
+			repo, err := at.open(t.Context(), func(string) {})
 			if err != nil || repo.Prune(t.Context(), nil) != nil {
 				t.Error("nothing can be deleted while a backup needs the damaged pack:", err)
 			}
@@ -976,7 +976,7 @@ func TestDirectoryThatHangsCanBeInterrupted(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	ended := make(chan error, 1)
-	go func() { _, err := at.open(ctx); ended <- err }()
+	go func() { _, err := at.open(ctx, func(string) {}); ended <- err }()
 	silent, err := os.OpenFile(config, os.O_WRONLY, 0) // waits for the reader
 	if err != nil {
 		t.Fatal(err)
@@ -996,7 +996,7 @@ func TestBucketWithAPrivateCA(t *testing.T) {
 	own := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
 	for ca, want := range map[string]string{"": "set AWS_CA_BUNDLE", "noise": "no certificate", own: "there are no backups"} {
 		at := Place{Repository: "s3:" + server.URL + "/bucket", S3: &restic.S3Keys{ID: "a", Secret: "b", Region: "x", CA: ca}}
-		if _, err := at.open(t.Context()); !strings.Contains(fmt.Sprint(err), want) {
+		if _, err := at.open(t.Context(), func(string) {}); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}

@@ -4,10 +4,12 @@ import (
 	"context"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"io/fs"
 	"path/filepath"
 	"strings"
 	"syscall"
+	"time"
 
 	"appliance/node/backup/restic"
 	"appliance/raft/model"
@@ -32,7 +34,8 @@ const s3, sftp = "s3:", "sftp:"
 // minPassword is the length of the shortest password for a new repository, in bytes.
 const minPassword = 8
 
-func (p Place) storage() (restic.Storage, error) {
+// storage reports when the repository is silent: with all attempts it may take many minutes to give up.
+func (p Place) storage(report func(string)) (restic.Storage, error) {
 	var storage restic.Storage
 	var err error
 	switch {
@@ -49,12 +52,14 @@ func (p Place) storage() (restic.Storage, error) {
 		return nil, model.Errorf(model.CodeInvalid, "backups cannot be in %s", p.Repository).Because("%v", err).
 			Try("such as /mnt/backup, s3:https://s3.example.org/BUCKET/cluster or sftp:USER@HOST:/srv/backup")
 	}
-	return storage, nil
+	return restic.ReportSlow(storage, func(waited time.Duration) {
+		report(fmt.Sprintf("still waiting for the repository, after %s", waited))
+	}), nil
 }
 
 // open opens the repository.
-func (p Place) open(ctx context.Context) (*restic.Repository, error) {
-	storage, err := p.storage()
+func (p Place) open(ctx context.Context, report func(string)) (*restic.Repository, error) {
+	storage, err := p.storage(report)
 	if err != nil {
 		return nil, err
 	}

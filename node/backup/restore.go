@@ -47,7 +47,7 @@ func (s *Service) RestoreVolume(ctx context.Context, p Place, id, volume string,
 
 // read finds a backup, and locks it while use runs if it can. volume is empty if all of it is needed.
 func (s *Service) read(ctx context.Context, p Place, id, volume string, report func(string), use func(*reader, context.Context, *Restored) error) (out Restored, err error) {
-	repo, err := p.open(ctx)
+	repo, err := p.open(ctx, report)
 	if err != nil {
 		return out, err
 	}
