@@ -273,6 +273,7 @@ func (n *Node) openVolumes(context.Context) (err error) {
 		n.server.Handle(wire.Copies, n.volumes.ServeCopy)
 		n.rpc.Handle("POST "+volumes.PathPosition, wire.MastersOnly(http.HandlerFunc(n.volumes.ServePosition)))
 		n.rpc.Handle("GET "+volumes.PathSpace, wire.MastersOnly(http.HandlerFunc(n.volumes.ServeSpace)))
+		n.rpc.Handle("GET "+volumes.PathPrimaries, wire.MastersOnly(http.HandlerFunc(n.volumes.ServePrimaries)))
 		n.rpc.Handle("GET "+volumes.PathBlock, wire.MastersOnly(http.HandlerFunc(n.volumes.ServeBlock)))
 		n.voter.OnLeadership(n.volumes.Lead)
 	}

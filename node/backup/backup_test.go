@@ -76,7 +76,7 @@ func newMaster(t *testing.T, name string) *master {
 	fail(err)
 	m.secrets, m.volumes = keeper.Secrets, cfg.Dir("volumes")
 	m.keys = string(cfg.PKI())
-	shared, err := volumes.Open(volumes.Config{Node: cfg, Store: m.Cluster.Store, Proposer: m.Cluster, Sync: sync, Log: log})
+	shared, err := volumes.Open(volumes.Config{Node: cfg, Store: m.Cluster.Store, Proposer: m.Cluster, Sync: sync, Log: log, Lost: func(string) bool { return false }})
 	fail(err)
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 1)

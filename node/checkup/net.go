@@ -189,7 +189,7 @@ func (c *Service) volumes(snap *state.Snapshot) (out []doctor.Volume, b doctor.B
 		for _, id := range row.InSync {
 			if n := present(snap, id); n != nil {
 				v.Complete = append(v.Complete, n.Name)
-				if c.Members.Answers(id) {
+				if c.Members.Answers(id) && (id == row.Primary || !c.Stuck(id)) { // else it cannot take over
 					v.Alive++
 				}
 			}

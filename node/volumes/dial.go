@@ -35,10 +35,11 @@ func (v *Service) dial(ctx context.Context, identity string) (net.Conn, error) {
 		if vol == nil {
 			return nil, fmt.Errorf("volume %s does not exist", identity)
 		}
-		if vol.Primary == v.Node.ID && !v.leaving.Load() { // else the next process of this node may serve it
+		primary := v.newestTerm(vol).Primary
+		if primary == v.Node.ID && !v.leaving.Load() { // else the next process of this node may serve it
 			return nil, tunnel.ErrLocal
 		}
-		c, err := v.dialPrimary(ctx, snap, vol)
+		c, err := v.dialPrimary(ctx, identity, state.Nodes.Get(snap, primary))
 		if err == nil || ctx.Err() != nil {
 			return c, err
 		}
@@ -49,8 +50,7 @@ func (v *Service) dial(ctx context.Context, identity string) (net.Conn, error) {
 }
 
 // dialPrimary makes one attempt. It ends, as does its connection, when the volume gets another primary.
-func (v *Service) dialPrimary(ctx context.Context, snap *state.Snapshot, vol *model.Volume) (net.Conn, error) {
-	identity, n := vol.Identity(), state.Nodes.Get(snap, vol.Primary)
+func (v *Service) dialPrimary(ctx context.Context, identity string, n *model.Node) (net.Conn, error) {
 	if n == nil {
 		return nil, fmt.Errorf("volume %s: the node that serves it was removed", identity)
 	}
@@ -83,7 +83,7 @@ func (v *Service) whileServed(ctx context.Context, identity, node string) (serve
 		defer stop()
 		for {
 			snap := v.Store.Snapshot()
-			if vol := identified(snap, identity); vol == nil || vol.Primary != node || snap.Wait(served, state.Volumes.Name) != nil {
+			if vol := identified(snap, identity); vol == nil || v.newestTerm(vol).Primary != node || snap.Wait(served, state.Volumes.Name) != nil {
 				return
 			}
 		}

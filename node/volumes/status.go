@@ -49,6 +49,7 @@ func (v *Service) remember(identity string) {
 func (v *Service) forget(identity string) error {
 	v.failures.Delete(identity)
 	v.replaced.Delete(identity)
+	v.terms.Delete(identity)
 	v.warned.Delete(identity)
 	return os.RemoveAll(v.mark(identity))
 }
@@ -122,8 +123,8 @@ func (v *Service) delay(identity string) (why, fix string) {
 
 // wasReplaced reports whether other masters know of a later primary of a volume. With a full disk this one cannot store that.
 func (v *Service) wasReplaced(vol *model.Volume) bool {
-	term, ok := v.replaced.Load(vol.Identity())
-	return ok && term == vol.Term
+	over, ok := v.replaced.Load(vol.Identity())
+	return ok && over == vol.Term || v.newestTerm(vol).Number > vol.Term
 }
 
 // faults returns the volumes that this master should serve, but cannot.

@@ -50,6 +50,7 @@ type Service struct {
 	workers  sync.Map // identity -> *worker
 	failures sync.Map // identity -> why this master could not begin to serve the volume
 	replaced sync.Map // identity -> a term of which other masters have said that it is over
+	terms    sync.Map // identity -> the latest term that other masters have named, see watchPrimaries
 	warned   sync.Map // identity -> the epoch for which replace has logged why copies cannot take over
 
 	mountLocks sync.Map // identity -> *sync.Mutex, see lockMount

@@ -117,6 +117,8 @@ func TestFullMaster(t *testing.T) {
 		c.must("volumes", "move", "old", full)
 		c.volume("old")
 	}
+	c.deployShell("old", full, `
+  args: [sh, -c, "while sleep 0.2; do test -e /data/file && mv /data/file /data/seen; done"]`)
 	c.must("chaos", "fulldisk", full, "--for", "5m", "--dir", c.o.Dir)
 	c.says("serves old now", "volumes", "move", "old")
 	for _, name := range []string{"first", "second"} {
@@ -125,6 +127,7 @@ func TestFullMaster(t *testing.T) {
 	for _, name := range []string{"old", "first", "second"} {
 		c.must("volumes", "cp", c.o.ClusterFile, name+":/file")
 	}
+	c.eventually(func(ctx context.Context) error { return c.prints(ctx, "seen", "volumes", "ls", "old") }) // its app has followed
 	c.eventually(func(ctx context.Context) error { // its commands name the cause, also if an election has ended it
 		_, err := c.run(ctx, "lab", "exec", full, "--", "appliance", "volumes", "snapshot", "old")
 		if said := fmt.Sprint(err); !strings.Contains(said, "cannot write its log") && !strings.Contains(said, "is full: only") {
@@ -214,25 +217,31 @@ func (c care) handsOver(volume string, end func(master string)) {
 	}
 }
 
+// deployShell runs an idle app on a machine, with the volume of the same name at /data, and more lines for its file.
+func (c care) deployShell(name, machine, more string) {
+	c.t.Helper()
+	app := fmt.Appendf(nil, `name: %s
+build: {files: {root: /}, env: {PATH: /usr/bin:/bin}, cmd: [sleep, "3600"]}
+app:
+  instances: 1
+  volumes: [{name: %[1]s, path: /data}]
+  constraints: [{attribute: hostname, operator: IS, value: %s}]%s`, name, machine, more)
+	dir := c.t.TempDir()
+	c.check(errors.Join(os.MkdirAll(filepath.Join(dir, "root/etc"), 0o755), os.WriteFile(filepath.Join(dir, "appliance.yaml"), app, 0o644)))
+	c.check(exec.CommandContext(c.t.Context(), "sh", "-c", collect, filepath.Join(dir, "root"), "/bin/sh", "/usr/bin/sleep", "/usr/bin/mv").Run())
+	c.must("build", dir)
+	c.must("deploy", name)
+}
+
 // losesBackup checks that an app goes on which a backup has frozen, if the master that makes it crashes. The app is
 // on that machine, so the command before the copy survives, and must be killed first.
 func (c care) losesBackup(backup ...string) {
 	c.t.Helper()
-	const app = `name: cold
-build: {files: {root: /}, env: {PATH: /usr/bin:/bin}, cmd: [sleep, "3600"]}
-app:
-  instances: 1
-  volumes: [{name: cold, path: /data}]
-  constraints: [{attribute: hostname, operator: IS, value: mm1}]
+	c.deployShell("cold", "mm1", `
   backup:
     before: [sh, -c, "echo $$ >/data/frozen; sleep 3600"]
     after: [sh, -c, "read pid </data/frozen; test -e /proc/$pid/cwd || mv /data/frozen /data/thawed"]
-`
-	dir := c.t.TempDir()
-	c.check(errors.Join(os.MkdirAll(filepath.Join(dir, "root/etc"), 0o755), os.WriteFile(filepath.Join(dir, "appliance.yaml"), []byte(app), 0o644)))
-	c.check(exec.CommandContext(c.t.Context(), "sh", "-c", collect, filepath.Join(dir, "root"), "/bin/sh", "/usr/bin/sleep", "/usr/bin/mv").Run())
-	c.must("build", dir)
-	c.must("deploy", "cold")
+`)
 	var running sync.WaitGroup
 	defer running.Wait()
 	ctx, cancel := context.WithCancel(c.t.Context())
