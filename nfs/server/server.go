@@ -199,16 +199,17 @@ func (s *Server) RemoveVolume(name string) (freed uint64, err error) {
 		return 0, err
 	}
 	dir, gone := filepath.Join(s.dir, name), filepath.Join(s.dir, ".gone-"+name)
-	for _, d := range []string{dir, gone} { // the second one is left from an interrupted removal
+	for _, d := range []string{dir, gone, filepath.Join(s.dir, newPrefix+name), filepath.Join(s.dir, oldPrefix+name)} {
 		n, err := DiskUse(d)
+		if err == nil && d != dir { // it is left from an interrupted removal or copy
+			err = os.RemoveAll(d)
+		}
 		if err != nil {
-			return 0, err
+			return 0, fmt.Errorf("delete volume %s: %w", name, err)
 		}
 		freed += n
 	}
-	if err = os.RemoveAll(gone); err == nil {
-		err = os.Rename(dir, gone) // a partly deleted volume must not be opened again
-	}
+	err = os.Rename(dir, gone) // a partly deleted volume must not be opened again
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		err = errors.Join(os.RemoveAll(gone), durable.SyncDir(s.dir))
 	}
@@ -267,14 +268,19 @@ func (s *Server) Damaged() (out []store.Damage) {
 }
 
 // Volumes returns the sorted names of the volumes whose data this node has.
-func (s *Server) Volumes() (out []string) {
+func (s *Server) Volumes() []string { return s.list("") }
+
+// Unfinished returns the sorted names of the volumes of which this node has begun a new copy.
+func (s *Server) Unfinished() []string { return s.list(newPrefix) }
+
+func (s *Server) list(prefix string) (out []string) {
 	entries, err := os.ReadDir(s.dir)
 	if err != nil {
 		s.o.Log.Error("cannot list the volumes", "err", err)
 	}
 	for _, e := range entries {
-		if volumeName.MatchString(e.Name()) {
-			out = append(out, e.Name())
+		if name, ok := strings.CutPrefix(e.Name(), prefix); ok && volumeName.MatchString(name) {
+			out = append(out, name)
 		}
 	}
 	return out

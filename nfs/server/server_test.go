@@ -344,9 +344,10 @@ func TestRemoveVolume(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	left := filepath.Join(r.dir, ".gone-v") // left by an interrupted removal
-	if err := os.MkdirAll(filepath.Join(left, "store"), 0o700); err != nil {
-		t.Fatal(err)
+	for _, left := range []string{".gone-v", ".new-v", ".old-v"} { // by an interrupted removal or copy
+		if err := os.MkdirAll(filepath.Join(r.dir, left, "store"), 0o700); err != nil {
+			t.Fatal(err)
+		}
 	}
 	if freed, err := s.RemoveVolume("v"); err != nil || freed < 1<<20 {
 		t.Fatalf("%d bytes, %v", freed, err)

@@ -78,11 +78,18 @@ func (s *Server) backupRoutes() {
 	steps(s, "/backups/list", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
 		return s.Backups.List(ctx, req.Place, report)
 	})
-	steps(s, "/backups/restore", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
+	steps(s, "/backups/restore", func(ctx context.Context, req *BackupRequest, report func(string)) (_ any, err error) {
+		var out backup.Restored
+		began := time.Now()
 		if req.Volume != "" {
-			return s.Backups.RestoreVolume(ctx, req.Place, req.ID, req.Volume, report)
+			out, err = s.Backups.RestoreVolume(ctx, req.Place, req.ID, req.Volume, report)
+		} else {
+			out, err = s.Backups.Restore(ctx, req.Place, req.ID, report)
 		}
-		return s.Backups.Restore(ctx, req.Place, req.ID, report)
+		if err == nil {
+			s.awaitRestored(ctx, began, report, out.Volumes...)
+		}
+		return out, err
 	})
 }
 

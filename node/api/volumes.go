@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"sync"
 	"time"
 
 	"appliance/nfs/store"
@@ -120,13 +121,30 @@ func (s *Server) volumeRoutes() {
 			} else {
 				err = s.Volumes.Clone(ctx, in.From, in.To, in.Replace)
 			}
-			if err == nil && !s.awaitSecondCopy(ctx, in.To, writeTimeout+3*time.Since(began)) {
-				report("only one master has " + in.To + " so far; appliance volumes shows when others have it, too")
+			if err == nil {
+				s.awaitRestored(ctx, began, report, in.To)
 			}
 			return in, err
 		})
 		return nil
 	})
+}
+
+// awaitRestored waits until other masters have the volumes that this one has made since began, for a few times as long as that
+// took. It reports those without a second copy, and those that exceed their limit.
+func (s *Server) awaitRestored(ctx context.Context, began time.Time, report func(string), names ...string) {
+	until := time.Now().Add(writeTimeout + 3*time.Since(began))
+	status := sync.OnceValue(func() map[string]model.VolumeStatus { return s.Volumes.Status(ctx) })
+	for _, name := range names {
+		if !s.awaitSecondCopy(ctx, name, time.Until(until)) {
+			report("only one master has " + name + " so far; appliance volumes shows when others have it, too")
+		}
+		if vol := state.Volumes.Get(s.Store.Snapshot(), name); vol != nil && vol.MaxBytes > 0 {
+			if note := excess(&ResizeVolume{Name: name, MaxBytes: vol.MaxBytes}, status()[vol.Identity()]); note != "" {
+				report(note)
+			}
+		}
+	}
 }
 
 // awaitSecondCopy waits until a new volume outlives the loss of its master, since its original may be deleted next. It
@@ -233,9 +251,9 @@ func excess(in *ResizeVolume, s model.VolumeStatus) string {
 	maxFiles := store.FileLimit(in.MaxBytes) // s may still have the old limit
 	switch {
 	case s.UsedBytes != nil && *s.UsedBytes > in.MaxBytes:
-		return fmt.Sprintf("%s already uses %d MiB, more than this limit: it cannot grow until files are deleted", in.Name, (*s.UsedBytes+1<<20-1)>>20)
+		return fmt.Sprintf("%s already uses %d MiB, more than its limit: it cannot grow until files are deleted", in.Name, (*s.UsedBytes+1<<20-1)>>20)
 	case s.Files > maxFiles:
-		return fmt.Sprintf("%s already has %d files, and this limit allows %d: none can be created until files are deleted", in.Name, s.Files, maxFiles)
+		return fmt.Sprintf("%s already has %d files, and its limit allows %d: none can be created until files are deleted", in.Name, s.Files, maxFiles)
 	}
 	return ""
 }

@@ -71,6 +71,10 @@ type Volumes interface {
 	Empty(name string) model.Volume
 	// Discard deletes a volume of Restore that did not get into the state.
 	Discard(model.Volume) error
+	// DiscardLater is Discard for one that the state may still get.
+	DiscardLater(model.Volume)
+	// ExplainFull says what to do if an error is one of this master's full disk.
+	ExplainFull(error) error
 }
 
 // Service makes and restores backups. Only masters have one, since agents do not have the keys. Its methods tell their

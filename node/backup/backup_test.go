@@ -967,6 +967,23 @@ func TestRestoreThatIsRefusedAtItsEndLeavesNoVolume(t *testing.T) {
 	}
 }
 
+func TestFullMasterIsNoFullRepository(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	lost, next := newMaster(t, "lost"), newMaster(t, "next")
+	lost.volume(t, "shop", "first")
+	lost.create(t, at, 0)
+	if err := errors.Join(os.Rename(next.volumes, next.volumes+".old"), os.Symlink(needs.Disk(t, "1g,nr_inodes=4"), next.volumes)); err != nil {
+		t.Fatal(err)
+	}
+	_, whole := next.Restore(t.Context(), at, "", func(string) {})
+	_, one := next.RestoreVolume(t.Context(), at, "", "shop", func(string) {})
+	for _, err := range []error{whole, one} {
+		if err == nil || !strings.Contains(err.Error(), "the disk of this master") {
+			t.Error(err)
+		}
+	}
+}
+
 func TestDirectoryThatHangsCanBeInterrupted(t *testing.T) {
 	at := Place{Repository: t.TempDir(), Password: "correct horse"}
 	config := filepath.Join(at.Repository, "config")

@@ -66,7 +66,7 @@ func (s *Service) read(ctx context.Context, p Place, id, volume string, report f
 		if err := r.Sync(ctx); err != nil {
 			return err
 		}
-		return use(r, ctx, &out)
+		return s.Volumes.ExplainFull(use(r, ctx, &out)) // the repository is only read
 	})
 	return out, p.explain(err)
 }
@@ -181,6 +181,9 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 		unsure, err = r.commit(ctx, head, store, volumes, withoutData(then, out), allKeys)
 	}
 	if unsure {
+		for _, v := range volumes {
+			r.Volumes.DiscardLater(v)
+		}
 		return err
 	}
 	if err != nil {

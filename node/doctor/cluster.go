@@ -219,9 +219,10 @@ func (v Volume) remedies() string {
 		fix = "start one of the masters that have one: " + strings.Join(v.Complete, ", ") + "; if they are lost for ever: "
 	}
 	if len(v.Behind) > 0 {
-		fix += "continue with an older copy: appliance volumes move " + v.Name + " " + v.Behind[0] + " --accept-risk=lose-writes; or "
+		fix += "continue with an older copy, if " + v.Behind[0] + " has one: appliance volumes move " + v.Name + " " + v.Behind[0] + " --accept-risk=lose-writes; or "
 	}
-	return fix + "get it back: appliance backup restore REPOSITORY --volume " + v.Name + "; or stop its apps and give it up: appliance volumes rm " + v.Name
+	return fix + "get it back from a snapshot: appliance volumes restore NAME SNAPSHOT; a backup gives you one: appliance backup restore REPOSITORY --volume " +
+		v.Name + "; or stop its apps and give it up: appliance volumes rm " + v.Name
 }
 
 // some lists the first names.

@@ -290,7 +290,7 @@ func (f *frames) writeSizes(sizes <-chan runtime.WindowSize) {
 // lost is the error for an answer that ends before its last frame.
 func lost(why error) error {
 	return model.Errorf(model.CodeUnavailable, "the connection to the command was lost").Because("%v", why).
-		Try("see whether the instance and its node still run: appliance ps")
+		Try("see whether its node, and its instance if it has one, still run: appliance nodes, appliance ps")
 }
 
 // receiveOutput forwards the output from the response's body and returns the exit code of the command.

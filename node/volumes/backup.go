@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"appliance/nfs/server"
@@ -204,19 +205,57 @@ func (v *Service) finishRestore(r *server.Restored, identity string) error {
 	return r.Finish()
 }
 
-// deleteOrphans deletes the volumes that a previous process has restored, if it ended before the state had them. Nobody
-// could see or remove them, and the next attempt needs their space. It returns those that must be looked at again.
-func (v *Service) deleteOrphans(ctx context.Context, found []os.DirEntry) []os.DirEntry {
-	if len(found) == 0 || !v.sync(ctx) {
-		return found
+// findOrphans notes the volumes that a previous process has restored. Its entry for them may still be on its way.
+func (v *Service) findOrphans() {
+	found, _ := os.ReadDir(v.unlisted()) // an error means that nothing was ever restored
+	for _, e := range found {
+		v.orphans.Store(e.Name(), time.Now().Add(sweepEvery))
 	}
-	return slices.DeleteFunc(found, func(e os.DirEntry) bool {
+}
+
+// unsureTime is longer than a proposal without an answer can stay in the network.
+const unsureTime = 5 * time.Minute
+
+// DiscardLater is Discard after a proposal whose outcome is unknown: it deletes the volume if the state lacks it some minutes later.
+func (v *Service) DiscardLater(vol model.Volume) {
+	v.orphans.Store(vol.Identity(), time.Now().Add(unsureTime))
+}
+
+// deleteOrphans deletes the volumes of Restore that the state has never got. Nobody could see or remove them, and the next
+// attempt needs their space.
+func (v *Service) deleteOrphans(ctx context.Context, now time.Time) {
+	current := sync.OnceValue(func() bool { return v.sync(ctx) })
+	for key, due := range v.orphans.Range {
+		if now.Before(due.(time.Time)) || !current() {
+			continue
+		}
 		var err error
-		if id := e.Name(); identified(v.Store.Snapshot(), id) == nil && !v.had(id) {
+		id := key.(string)
+		if v.isOrphan(id) {
 			_, err = v.server.RemoveVolume(id)
 		}
-		return err == nil && os.RemoveAll(filepath.Join(v.unlisted(), e.Name())) == nil
-	})
+		if err == nil && os.RemoveAll(filepath.Join(v.unlisted(), id)) == nil {
+			v.orphans.Delete(id)
+		}
+	}
+}
+
+func (v *Service) isOrphan(identity string) bool {
+	return identified(v.Store.Snapshot(), identity) == nil && !v.had(identity) && slices.Contains(v.server.Volumes(), identity)
+}
+
+// ExplainFull says what to do if err, of a write of this master, is one of a full disk. It returns others unchanged.
+func (v *Service) ExplainFull(err error) error {
+	if !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
+		return err
+	}
+	fix := "free some, or run the command on a master that has more"
+	for id := range v.orphans.Range {
+		if v.isOrphan(id.(string)) {
+			fix = "repeat the command in a few minutes, when the data of an interrupted attempt has been deleted"
+		}
+	}
+	return model.Errorf(model.CodeExhausted, "the disk of this master has too little space").Because("%v", err).Try("%s", fix)
 }
 
 // carefulStep is how many bytes careful reads between two looks at the disk.
@@ -233,7 +272,7 @@ func (c *careful) Read(p []byte) (int, error) {
 	if c.allowed <= 0 {
 		disk, err := doctor.ReadDisk(c.dir)
 		if err == nil && disk.Free < max(disk.Size/20, reserve(disk.Size)+4*carefulStep) {
-			err = model.Errorf(model.CodeExhausted, "the disk of this master has too little space").Because("only %d of %d MiB are free", disk.Free>>20, disk.Size>>20).Try("free some, or run the command on a master that has more")
+			err = fmt.Errorf("%w: only %d of %d MiB are free", syscall.ENOSPC, disk.Free>>20, disk.Size>>20)
 		}
 		if err != nil {
 			return 0, err

@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -107,8 +108,9 @@ func (v *Service) clone(ctx context.Context, from, to string, replace bool, sett
 	}
 	made, err := v.duplicate(ctx, source, to)
 	like := settings(*source)
-	if err == nil && like == nil {
-		err = model.UnknownVolume(to)
+	if err == nil && replace && (like == nil || like.Identity() != old.Identity()) { // the user has not given up the data of another one
+		err = model.Errorf(model.CodeConflict, "volume %s was not restored", to).Because("another command has deleted or restored it meanwhile").
+			Try("see what it has now: appliance volumes ls %s", to)
 	}
 	return v.finish(ctx, made, err, like, replace)
 }
@@ -119,7 +121,9 @@ func (v *Service) finish(ctx context.Context, made model.Volume, err error, like
 	if err == nil {
 		unsure, err = v.install(ctx, made.WithSettings(like), replace)
 	}
-	if err != nil && !unsure && made.ID != "" {
+	if unsure {
+		v.DiscardLater(made)
+	} else if err != nil && made.ID != "" {
 		err = errors.Join(err, v.Discard(made))
 	}
 	return err
@@ -136,11 +140,14 @@ func (v *Service) duplicate(ctx context.Context, source *model.Volume, to string
 	made, err := v.Restore(ctx, to, r)
 	r.CloseWithError(errors.New("the copy has ended"))
 	<-done
-	if err != nil && ctx.Err() == nil && !errors.As(err, new(*model.Error)) {
-		err = model.Errorf(model.CodeUnavailable, "volume %s was not copied, and nothing has changed", source.Name).Because("%v", err).
-			Try("run the command again: a copy ends when its volume gets another master. If that does not help: appliance doctor")
+	if err = v.ExplainFull(err); err == nil || ctx.Err() != nil || errors.As(err, new(*model.Error)) {
+		return made, err
 	}
-	return made, err
+	failed := model.Errorf(model.CodeUnavailable, "volume %s was not copied, and nothing has changed", source.Name)
+	if identified(v.Store.Snapshot(), source.Identity()) == nil {
+		return made, failed.Because("it was deleted or restored meanwhile").Try("list the volumes: appliance volumes")
+	}
+	return made, failed.Because("%v", err).Try("run the command again: a copy ends when its volume gets another master. If that does not help: appliance doctor")
 }
 
 // install adds a new volume to the state, in place of an old one with its name if replace is true. After an
@@ -158,16 +165,13 @@ func (v *Service) install(ctx context.Context, made model.Volume, replace bool) 
 	if err != nil {
 		return command.Unsure(res, err), err
 	}
-	if err := res.Refusal(); err != nil {
-		return false, err
-	}
 	if err := v.Store.WaitIndex(ctx, res.Index); err != nil {
 		return true, err
 	}
 	if now := state.Volumes.Get(v.Store.Snapshot(), made.Name); now == nil || now.Identity() != made.Identity() {
-		return false, taken(made.Name)
+		return false, cmp.Or[error](res.Refusal(), taken(made.Name))
 	}
-	return false, nil
+	return false, nil // also if the old one was deleted a moment before
 }
 
 func taken(name string) *model.Error {

@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"context"
 	"errors"
 	"io"
 	"math/rand/v2"
@@ -82,7 +83,7 @@ func TestCopyThatDoesNotFitLeavesRoomForApps(t *testing.T) {
 	}
 	defer f.Close()
 	_, err = io.Copy(f, &careful{Reader: rand.NewChaCha8([32]byte{}), dir: dir})
-	if disk, _ := doctor.ReadDisk(dir); model.CodeOf(err) != model.CodeExhausted || disk.Free < reserve(disk.Size)+32<<20 {
+	if disk, _ := doctor.ReadDisk(dir); model.CodeOf(new(Service).ExplainFull(err)) != model.CodeExhausted || disk.Free < reserve(disk.Size)+32<<20 {
 		t.Errorf("%d MiB are free: %v", disk.Free>>20, err)
 	}
 }
@@ -95,13 +96,82 @@ func TestOtherMasterSaysWhyItSendsNoVolume(t *testing.T) {
 	}
 }
 
-func TestRestoreThatCrashedLeavesNoVolume(t *testing.T) {
+// singleMaster returns a master that serves the volume "data".
+func singleMaster(t *testing.T) (*commandtest.Cluster, *Service) {
 	c := commandtest.New()
 	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}})
 	c.Must(&command.RegisterNode{Node: model.Node{ID: "id-mm1", Name: "mm1", Role: model.RoleMaster, Status: model.NodeReady, Level: command.Speaks}})
 	v := storage(t, c, "id-mm1", t.TempDir())
 	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: []string{"id-mm1"}, ID: "1"}})
 	v.adopt(t.Context(), c.Store.Snapshot())
+	return c, v
+}
+
+type proposeFunc func(context.Context, command.Command) (command.Result, error)
+
+func (f proposeFunc) Propose(ctx context.Context, c command.Command) (command.Result, error) {
+	return f(ctx, c)
+}
+
+// Whatever becomes of its entry, a restored volume has data in the end if, and only if, the state has it.
+func TestRestoreAndItsEntry(t *testing.T) {
+	for _, fate := range []string{"lost", "late", "after a removal"} {
+		c, v := singleMaster(t)
+		c.Must(&command.PutVolume{Volume: model.Volume{Name: "to", ID: "old"}})
+		var entry command.Command
+		v.Proposer = proposeFunc(func(ctx context.Context, cmd command.Command) (command.Result, error) {
+			if entry = cmd; fate != "after a removal" {
+				return command.Result{}, errors.New("no answer")
+			}
+			c.Must(&command.DeleteVolume{Name: "to"})
+			return c.Propose(ctx, cmd)
+		})
+		err := v.Clone(t.Context(), "data", "to", true)
+		if v.deleteOrphans(t.Context(), time.Now().Add(time.Minute)); fate == "late" {
+			c.Must(entry)
+		}
+		v.deleteOrphans(t.Context(), time.Now().Add(time.Hour))
+		want := []string{"data@1"}
+		if fate != "lost" {
+			want = append(want, state.Volumes.Get(c.Store.Snapshot(), "to").Identity())
+		}
+		if got := v.server.Volumes(); !slices.Equal(got, want) {
+			t.Errorf("%s (%v): the master has %v, want %v", fate, err, got, want)
+		}
+	}
+}
+
+func TestRestoreSparesTheNextVolumeOfItsName(t *testing.T) {
+	c, v := singleMaster(t)
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "to", ID: "old"}})
+	to := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "to") }
+	err := v.clone(t.Context(), "data", "to", true, func(model.Volume) *model.Volume {
+		c.Must(&command.DeleteVolume{Name: "to"}, &command.PutVolume{Volume: model.Volume{Name: "to", ID: "next"}})
+		return to()
+	})
+	if model.CodeOf(err) != model.CodeConflict || to().ID != "next" || len(v.server.Volumes()) != 1 {
+		t.Errorf("%v; the state has %s, the master %v", err, to().Identity(), v.server.Volumes())
+	}
+}
+
+func TestUnwantedPartOfACopyIsDeleted(t *testing.T) {
+	c, v := singleMaster(t)
+	for name, members := range map[string][]string{"wanted": {"a", "b", "id-mm1"}, "unwanted": {"a", "b"}, "unlisted": nil} {
+		if _, err := v.server.Restore(name + "@1"); err != nil {
+			t.Fatal(err)
+		}
+		if members != nil {
+			c.Must(&command.PutVolume{Volume: model.Volume{Name: name, ID: "1", Primary: "a", InSync: members[:2], Members: members}})
+		}
+	}
+	v.deleteUnwanted(t.Context(), c.Store.Snapshot())
+	if got := v.server.Unfinished(); !slices.Equal(got, []string{"unlisted@1", "wanted@1"}) {
+		t.Error("left:", got)
+	}
+}
+
+func TestRestoreThatCrashedLeavesNoVolume(t *testing.T) {
+	c, v := singleMaster(t)
 	made := map[string]model.Volume{}
 	for _, name := range []string{"listed", "used", "orphan"} {
 		vol, err := v.duplicate(t.Context(), state.Volumes.Get(c.Store.Snapshot(), "data"), name)
@@ -111,8 +181,9 @@ func TestRestoreThatCrashedLeavesNoVolume(t *testing.T) {
 	}
 	c.Must(&command.PutVolume{Volume: made["listed"]})
 	v.remember("used@" + made["used"].ID) // a recovery has lost its row
-	found, _ := os.ReadDir(v.unlisted())
-	if left := v.deleteOrphans(t.Context(), found); len(left) > 0 {
+	v.findOrphans()
+	v.deleteOrphans(t.Context(), time.Now().Add(sweepEvery))
+	if left, _ := os.ReadDir(v.unlisted()); len(left) > 0 {
 		t.Error("left:", left)
 	}
 	for name, vol := range made {

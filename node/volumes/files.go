@@ -109,7 +109,7 @@ func (v *Service) act(ctx context.Context, vol *model.Volume, do shell.Action, a
 	if err = cmp.Or(err, out.check()); err == nil {
 		return nil
 	}
-	return cmp.Or(v.departed(ctx, vol), fileError(err, vol.Name))
+	return cmp.Or(v.departed(ctx, vol), fileError(err, vol))
 }
 
 // whileListed writes only as long as the state has a volume. The files of a local one are deleted one by one afterwards, which
@@ -194,11 +194,15 @@ func (v *Service) departed(ctx context.Context, vol *model.Volume) error {
 }
 
 // fileError explains an error of a tree.
-func fileError(err error, volume string) error {
+func fileError(err error, vol *model.Volume) error {
+	volume := vol.Name
 	var at *fs.PathError
 	_ = errors.As(err, &at)
 	full := model.Errorf(model.CodeExhausted, "volume %s is full", volume).Because("%v", err).
-		Try("change its limit: appliance volumes resize %s SIZE; for a local one, in the app file", volume)
+		Try("change its limit: appliance volumes resize %s SIZE; for a local one, in the app file. If it is below its limit, the disk is full: appliance doctor", volume)
+	if vol.MaxBytes == 0 {
+		full = full.Try("it has no limit, so free space on the disk of its node; see which one that is: appliance volumes")
+	}
 	switch e, _ := errors.AsType[*model.Error](err); {
 	case e != nil && e.Code == model.CodeExhausted:
 		return full.Because("%s", e.Why).Try("%s. Or %s", full.Fix, e.Fix)

@@ -60,7 +60,7 @@ type Service struct {
 	unmounting sync.Mutex         // held while unused ones are unmounted
 	sizing     sync.Mutex         // held while the file system of a local volume is made, mounted, enlarged or removed
 
-	orphans []os.DirEntry // in unlisted at the start; used only by discard
+	orphans sync.Map // identity of a volume in unlisted -> the time after which the state cannot get it any more
 }
 
 // Config is what a Service needs.
@@ -92,7 +92,7 @@ func diskOf(node config.Config) string {
 // mounts.
 func Open(c Config) (*Service, error) {
 	v := &Service{Config: c}
-	v.orphans, _ = os.ReadDir(v.unlisted()) // an error means that nothing was ever restored
+	v.findOrphans()
 	disk, err := doctor.ReadDisk(diskOf(c.Node))
 	if err != nil {
 		return nil, err
@@ -249,8 +249,8 @@ func (v *Service) discard(ctx context.Context) error {
 		}
 		if time.Since(began) >= sweepEvery { // at first it is not known which masters are lost
 			v.deleteUnwanted(ctx, snap)
-			v.orphans = v.deleteOrphans(ctx, v.orphans) // and an entry of the previous process may be on its way
 		}
+		v.deleteOrphans(ctx, time.Now())
 		wait, cancel := context.WithTimeout(ctx, every)
 		_ = snap.Wait(wait, state.RemovedVolumes.Name)
 		cancel()
@@ -280,7 +280,7 @@ func (v *Service) deleteUnwanted(ctx context.Context, snap *state.Snapshot) {
 		return vol != nil && len(vol.Members) > 1 && len(vol.InSync) >= len(vol.Members) && !slices.Contains(slices.Concat(vol.Members, vol.InSync), v.Node.ID) &&
 			!slices.ContainsFunc(vol.InSync, v.Lost) // the row does not change when all of them are lost
 	}
-	for _, id := range v.server.Volumes() {
+	for _, id := range append(v.server.Volumes(), v.server.Unfinished()...) {
 		if !unwanted(snap, id) || !v.sync(ctx) || !unwanted(v.Store.Snapshot(), id) {
 			continue
 		}
