@@ -135,6 +135,7 @@ func (n *Node) strain(node string) time.Duration {
 func (n *Node) scheduler(l sched.Liveness) *sched.Loop {
 	return &sched.Loop{Store: n.store, Proposer: n.proposer, Self: n.cfg.ID, NewID: pki.ShortID, Log: n.log,
 		Liveness: l, Receipts: n.receipts, EnsureVolume: n.volumes.Ensure, Settle: deploy.DefaultSettle,
+		Outdated:   n.checkup.Outdated,
 		Overloaded: func(node string) bool { return n.strain(node) >= time.Second },
 		Output:     func(ctx context.Context, t *model.Task) string { return api.LogEnd(ctx, n.logs, t) }}
 }

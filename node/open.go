@@ -262,8 +262,8 @@ func (n *Node) blobMasters() []peer.Master {
 // openVolumes serves volumes to other nodes, and mounts those that this node's tasks use.
 func (n *Node) openVolumes(context.Context) (err error) {
 	n.volumes, err = volumes.Open(volumes.Config{Node: n.cfg, Store: n.store, Proposer: n.proposer, Dialer: n.dialer,
-		Alive: n.members.Alive, Lost: func(node string) bool { return !n.members.Answers(node) || n.checkup.Stuck(node) },
-		BadDisk: n.checkup.BadDisk, Leader: n.core.LeaderID, Holder: func() string { return n.vip.Holder() },
+		Alive: n.members.Alive, Lost: func(node string) bool { return !n.members.Answers(node) || n.checkup.Outdated(node) != "" },
+		BadDisk: n.checkup.BadDisk, CutFrom: n.checkup.Cuts.From, Leader: n.core.LeaderID, Holder: func() string { return n.vip.Holder() },
 		Sync: n.core.Linearize, Log: n.log, Generation: n.recovery.Generation.Number})
 	if err != nil {
 		return err

@@ -94,7 +94,7 @@ func (m *matcher) advise(all []model.Refusal) (cause, fix string) {
 		return m.adviseEnvironment(nearest)
 	case model.RefusedStatus:
 		return fmt.Sprintf("%s accept no tasks (%s: %s)", count, node.Node.Name, nearest.Detail),
-			"restart the node, end its drain, or add an agent with " + pairs(m.Env.Selector, nil)
+			"restart or repair the node, end its drain, or add an agent with " + pairs(m.Env.Selector, nil)
 	case model.RefusedConstraint:
 		return fmt.Sprintf("%s are excluded by a constraint (%s: %s)", count, node.Node.Name, nearest.Detail),
 			"relax the constraint, use fewer instances, or add an agent that satisfies it"

@@ -63,6 +63,9 @@ type Loop struct {
 	// Overloaded reports whether a node, or this one, is short of processor time, so
 	// that starts take longer; nil: none is.
 	Overloaded func(node string) bool
+	// Outdated says why a node that answers would not learn of a new task, in words that
+	// follow "the node is"; "" or nil: it would.
+	Outdated func(node string) string
 	// EnsureVolume creates a named volume for an environment; nil: volumes must exist
 	// already. Calls for one name do not overlap.
 	EnsureVolume func(ctx context.Context, name, env string) error
@@ -372,7 +375,11 @@ func (t *term) match(ctx context.Context, snap *state.Snapshot, now time.Time) (
 	var m Matched
 	if len(queue) > 0 {
 		t.volumes.ensure(ctx, queue)
-		m = Match(queue, t.avoidSilent(Allocate(snap, now)), now)
+		offers := t.avoidSilent(Allocate(snap, now))
+		if t.avoidOutdated(offers) {
+			retry = now.Add(retryTime) // nothing wakes the loop when that ends
+		}
+		m = Match(queue, offers, now)
 	}
 	place := &command.Place{}
 	waits := map[string]bool{}
@@ -411,11 +418,31 @@ func (t *term) avoidSilent(offers []Offer) []Offer {
 		return offers
 	}
 	for _, o := range silent {
-		n := *o.Node
-		n.Status = nodeSilent
-		o.Node = &n
+		o.mark(nodeSilent)
 	}
 	return offers
+}
+
+// avoidOutdated marks the offers of nodes that would never start a task, which would keep its volumes meanwhile. It reports
+// whether there are any.
+func (t *term) avoidOutdated(offers []Offer) (some bool) {
+	for i, o := range offers {
+		if t.Outdated == nil || o.Node.Status != model.NodeReady {
+			continue
+		}
+		if why := t.Outdated(o.Node.ID); why != "" {
+			offers[i].mark(model.NodeStatus(why))
+			some = true
+		}
+	}
+	return some
+}
+
+// mark gives the node another status, in this offer only.
+func (o *Offer) mark(status model.NodeStatus) {
+	n := *o.Node
+	n.Status = status
+	o.Node = &n
 }
 
 // nodeSilent is used only in offers, never in the state: Match gives it as the reason why a node is not used.

@@ -3,6 +3,7 @@ package sched_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"strings"
@@ -101,6 +102,26 @@ func (r *receipts) note(s string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.calls = append(r.calls, s)
+}
+
+func TestOutdatedNodeGetsTasksOnlyWhenItIsBack(t *testing.T) {
+	c := fourAgents(t)
+	var back atomic.Bool
+	start(t, c, func(l *sched.Loop) {
+		l.Outdated = func(node string) string {
+			if node == "ms2" && back.Load() {
+				return ""
+			}
+			return "cut off"
+		}
+	})
+	const app = "/test/notejam"
+	c.Deploy(t, model.AppSpec{ID: app, Instances: 2})
+	c.Eventually(t, "the reason is known", func(s *state.Snapshot) bool {
+		return strings.Contains(fmt.Sprint(state.Waiting.Get(s, app)), "the node is cut off")
+	})
+	back.Store(true)
+	c.Eventually(t, "both run there", func(s *state.Snapshot) bool { return schedtest.Ready(s, app)["ms2"] == 2 })
 }
 
 func TestLoopDeploysScalesAndDeletes(t *testing.T) {

@@ -76,7 +76,8 @@ func newMaster(t *testing.T, name string) *master {
 	fail(err)
 	m.secrets, m.volumes = keeper.Secrets, cfg.Dir("volumes")
 	m.keys = string(cfg.PKI())
-	shared, err := volumes.Open(volumes.Config{Node: cfg, Store: m.Cluster.Store, Proposer: m.Cluster, Sync: sync, Log: log, Lost: func(string) bool { return false }})
+	shared, err := volumes.Open(volumes.Config{Node: cfg, Store: m.Cluster.Store, Proposer: m.Cluster, Sync: sync, Log: log,
+		Lost: func(string) bool { return false }, CutFrom: func(string) []string { return nil }})
 	fail(err)
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 1)

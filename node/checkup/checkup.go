@@ -52,6 +52,8 @@ type Service struct {
 	Watchdogs *health.Watchdogs
 	Client    *http.Client // to other nodes
 
+	Cuts Cuts // as of the last Sample
+
 	badLogs  sync.Map    // id of a master whose last report was that it cannot write its log -> badLog
 	badDisks sync.Map    // id of a node whose last report was that, or a full disk -> when the first such report was seen
 	quorum   atomic.Bool // most voters answer, and are not in badLogs

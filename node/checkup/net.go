@@ -94,7 +94,9 @@ func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 		s.Leader = n.Name
 	}
 	s.Volumes, s.Backup = c.volumes(snap)
-	for _, f := range c.faults(s.Now) {
+	faults := c.faults(s.Now)
+	c.Cuts.note(faults, voters, c.Members.Answers)
+	for _, f := range faults {
 		from, to := present(snap, f.From), present(snap, f.To)
 		// If only one direction works, gossip may wrongly count a node as dead.
 		alive := f.Kind == gossip.FaultOneWay || c.Members.Alive(f.From) && c.Members.Alive(f.To)
@@ -153,6 +155,18 @@ func (c *Service) Stuck(id string) bool {
 	return !since.IsZero() && time.Since(since) >= stuckTime && c.quorum.Load()
 }
 
+// Outdated says why a node learns of no change of the cluster's state although it runs, in words that follow "the node is";
+// "" if no reason is known. Safe for concurrent use.
+func (c *Service) Outdated(id string) string {
+	switch {
+	case c.Stuck(id):
+		return "unable to write its log to disk"
+	case c.Cuts.Isolated(id):
+		return "cut off from the masters"
+	}
+	return ""
+}
+
 // BadDisk reports whether a node has been reporting for a minute that a disk is full or fails. Safe for concurrent use.
 func (c *Service) BadDisk(id string) bool {
 	since, ok := c.badDisks.Load(id)
@@ -189,7 +203,7 @@ func (c *Service) volumes(snap *state.Snapshot) (out []doctor.Volume, b doctor.B
 		for _, id := range row.InSync {
 			if n := present(snap, id); n != nil {
 				v.Complete = append(v.Complete, n.Name)
-				if c.Members.Answers(id) && (id == row.Primary || !c.Stuck(id)) { // else it cannot take over
+				if c.Members.Answers(id) && (id == row.Primary || c.Outdated(id) == "") { // else it cannot take over
 					v.Alive++
 				}
 			}

@@ -27,7 +27,7 @@ type Pong struct {
 type Target struct{ ID, Addr string }
 
 // Links measures this node's links to others and publishes the result by
-// gossip. It is for display and the doctor only: whether a node is alive is
+// gossip. It is for the doctor and for placement: whether a node is alive is
 // decided by gossip's own probes and the log.
 type Links struct {
 	Targets func() []Target // the important ones first

@@ -95,11 +95,7 @@ func (w *worker) reconcile(ctx context.Context, snap *state.Snapshot) (done bool
 	case vol.Next == "" || vol.Next == v.Node.ID:
 		return w.lead(ctx, vol)
 	}
-	why := "as it was asked for"
-	if v.lacksSpace(vol) {
-		why = "the disk of " + v.Node.Name + " is nearly full"
-	}
-	err := v.hand(ctx, vol, why, vol.Next)
+	err := v.hand(ctx, vol, cmp.Or(v.reasonToLeave(vol), "as it was asked for"), vol.Next)
 	if err != nil {
 		v.Log.Warn("cannot hand a volume over", "volume", w.identity, "err", err)
 		w.open(ctx, errors.Is(err, errUnfit))
@@ -198,7 +194,7 @@ func (v *Service) watchDisk(ctx context.Context) error {
 			v.server.Probe()
 		}
 	})
-	all.Go(func() { v.watchSpace(ctx) })
+	all.Go(func() { v.watchPlaces(ctx) })
 	all.Go(func() { v.watchPrimaries(ctx) })
 	var moving sync.Map // by identity; a move may wait for the same disk, in this master's copy of the cluster's log
 	for sleep.For(ctx, sleep.Next(watchEvery)) == nil {

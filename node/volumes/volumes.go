@@ -70,8 +70,9 @@ type Config struct {
 	Proposer command.Proposer
 	Dialer   *wire.Dialer
 	Alive    func(node string) bool
-	Lost     func(node string) bool      // it has not answered, or written its log, for so long that others take its place
+	Lost     func(node string) bool      // it has not answered, or learnt of no change, for so long that others take its place
 	BadDisk  func(node string) bool      // it has been full or failing for so long that others get its copies
+	CutFrom  func(node string) []string  // the running nodes that cannot connect to it
 	Leader   func() string               // node id
 	Holder   func() string               // node id of the VIP's holder
 	Sync     func(context.Context) error // returns when the local state is current

@@ -100,6 +100,33 @@ func TestCareOfVolumes(t *testing.T) {
 	c.refuses("no space left", "volumes", "cp", large, "trial:/again")
 }
 
+// renamesFile is for deployShell. It shows that the app can use its volume.
+const renamesFile = `
+  args: [sh, -c, "while sleep 0.2; do test -e /data/file && mv /data/file /data/seen; done"]`
+
+// TestPartialPartitions cuts only some links of a volume's master, so that gossip still counts it as alive.
+func TestPartialPartitions(t *testing.T) {
+	t.Parallel()
+	needs.Root(t)
+	c := newCare(t, "mm1", "mm2", "mm3", "ms1")
+	for i, cut := range []string{"partition mm2 / ms1", "partition mm2 / mm1 mm3"} {
+		name := fmt.Sprint("app", i)
+		c.deployShell(name, "ms1", renamesFile)
+		if c.volume(name).PrimaryName != "mm2" {
+			c.eventually(func(ctx context.Context) error { return c.prints(ctx, "serves", "volumes", "move", name, "mm2") })
+			c.volume(name)
+		}
+		c.must(append(strings.Fields("chaos "+cut), "--for", "5m", "--dir", c.o.Dir)...)
+		c.eventually(func(ctx context.Context) error {
+			_, err := c.run(ctx, "volumes", "cp", c.o.ClusterFile, name+":/file")
+			return err
+		})
+		c.eventually(func(ctx context.Context) error { return c.prints(ctx, "seen", "volumes", "ls", name) })
+		c.must("chaos", "heal", "--dir", c.o.Dir)
+		c.volume(name)
+	}
+}
+
 // TestFullMaster changes volumes while a master cannot write its log. That one does not learn what it shall do.
 func TestFullMaster(t *testing.T) {
 	t.Parallel()
@@ -117,8 +144,7 @@ func TestFullMaster(t *testing.T) {
 		c.must("volumes", "move", "old", full)
 		c.volume("old")
 	}
-	c.deployShell("old", full, `
-  args: [sh, -c, "while sleep 0.2; do test -e /data/file && mv /data/file /data/seen; done"]`)
+	c.deployShell("old", full, renamesFile)
 	c.must("chaos", "fulldisk", full, "--for", "5m", "--dir", c.o.Dir)
 	c.says("serves old now", "volumes", "move", "old")
 	for _, name := range []string{"first", "second"} {
@@ -128,7 +154,7 @@ func TestFullMaster(t *testing.T) {
 		c.must("volumes", "cp", c.o.ClusterFile, name+":/file")
 	}
 	c.eventually(func(ctx context.Context) error { return c.prints(ctx, "seen", "volumes", "ls", "old") }) // its app has followed
-	c.eventually(func(ctx context.Context) error { // its commands name the cause, also if an election has ended it
+	c.eventually(func(ctx context.Context) error {                                                         // its commands name the cause, also if an election has ended it
 		_, err := c.run(ctx, "lab", "exec", full, "--", "appliance", "volumes", "snapshot", "old")
 		if said := fmt.Sprint(err); !strings.Contains(said, "cannot write its log") && !strings.Contains(said, "is full: only") {
 			return fmt.Errorf("a snapshot on %s: %s", full, said)

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/url"
+	"slices"
 
 	"appliance/raft/command"
 	"appliance/raft/model"
@@ -23,36 +24,52 @@ const (
 	enoughSpace = 2 * lowSpace
 )
 
-// watchSpace moves volumes away before this master has to refuse their writes, until ctx ends. If the disk is full before
-// the move has ended, the leader completes it, see Config.Lost.
-func (v *Service) watchSpace(ctx context.Context) {
+// watchPlaces moves volumes away for which there is a reasonToLeave and a better master, until ctx ends. If the disk is full
+// before the move has ended, the leader completes it, see Config.Lost.
+func (v *Service) watchPlaces(ctx context.Context) {
 	for sleep.For(ctx, sleep.Next(watchEvery)) == nil {
 		for vol := range served(v.Store.Snapshot()) {
-			if !v.shallServe(vol) || vol.Next != "" || !v.lacksSpace(vol) {
+			if !v.shallServe(vol) || vol.Next != "" || v.reasonToLeave(vol) == "" {
 				continue
 			}
-			to := v.masterWithSpace(ctx, vol)
+			to := v.betterMaster(ctx, vol)
 			if to == "" || !v.sync(ctx) { // each refused proposal of an outdated master would be an entry of the log
 				continue
 			}
 			err := v.move(ctx, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: vol.Primary, InSync: vol.InSync, Members: vol.Members, Next: to})
 			if err != nil {
-				v.Log.Warn("cannot move a volume away from a disk that is nearly full", "volume", vol.Identity(), "err", err)
+				v.Log.Warn("cannot move a volume to a better master", "volume", vol.Identity(), "err", err)
 			}
 		}
 	}
 }
 
-// lacksSpace reports whether this master's disk works, but is nearly full for a volume.
-func (v *Service) lacksSpace(vol *model.Volume) bool {
-	free, err := v.server.FreeFor(vol.Identity())
-	return err == nil && free < lowSpace
+// reasonToLeave says why this master should not serve a volume although it can; "" if it should.
+func (v *Service) reasonToLeave(vol *model.Volume) string {
+	if free, err := v.server.FreeFor(vol.Identity()); err == nil && free < lowSpace {
+		return "the disk of " + v.Node.Name + " is nearly full"
+	}
+	if !v.reachedByUsers(v.Node.ID, vol) {
+		return "a node that uses it cannot reach " + v.Node.Name
+	}
+	return ""
 }
 
-// masterWithSpace returns the other master with a complete copy that has most space for it; "" if none has enough.
-func (v *Service) masterWithSpace(ctx context.Context, vol *model.Volume) (best string) {
+// reachedByUsers reports whether all running nodes with tasks that mount a volume can connect to a master.
+func (v *Service) reachedByUsers(master string, vol *model.Volume) bool {
+	return !slices.ContainsFunc(v.CutFrom(master), func(node string) bool {
+		return !v.Lost(node) && len(claims(v.Store.Snapshot(), vol.Identity(), node)) > 0 // a lost one may not learn of a move
+	})
+}
+
+// betterMaster returns the other master with a complete copy that has most space for it, of those that its users reach; "" if
+// none has enough.
+func (v *Service) betterMaster(ctx context.Context, vol *model.Volume) (best string) {
 	most := uint64(enoughSpace)
 	for _, id := range others(vol.InSync, v.Node.ID) {
+		if !v.reachedByUsers(id, vol) {
+			continue
+		}
 		if free := v.spaceOn(ctx, id, vol.Identity()); free >= most {
 			best, most = id, free
 		}
