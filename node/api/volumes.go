@@ -136,7 +136,7 @@ func (s *Server) awaitRestored(ctx context.Context, began time.Time, report func
 	until := time.Now().Add(writeTimeout + 3*time.Since(began))
 	status := sync.OnceValue(func() map[string]model.VolumeStatus { return s.Volumes.Status(ctx) })
 	for _, name := range names {
-		if !s.awaitSecondCopy(ctx, name, time.Until(until)) {
+		if !s.awaitSecondCopy(ctx, name, time.Until(until), report) {
 			report("only one master has " + name + " so far; appliance volumes shows when others have it, too")
 		}
 		if vol := state.Volumes.Get(s.Store.Snapshot(), name); vol != nil && vol.MaxBytes > 0 {
@@ -149,9 +149,10 @@ func (s *Server) awaitRestored(ctx context.Context, began time.Time, report func
 
 // awaitSecondCopy waits until a new volume outlives the loss of its master, since its original may be deleted next. It
 // returns false if that takes longer than limit. With one master there is nothing to wait for.
-func (s *Server) awaitSecondCopy(ctx context.Context, name string, limit time.Duration) bool {
+func (s *Server) awaitSecondCopy(ctx context.Context, name string, limit time.Duration, report func(string)) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+	waiting := sync.OnceFunc(func() { report(name + " can be used; waiting until a second master has it") })
 	for {
 		snap := s.Store.Snapshot()
 		vol := state.Volumes.Get(snap, name)
@@ -159,8 +160,11 @@ func (s *Server) awaitSecondCopy(ctx context.Context, name string, limit time.Du
 			return true
 		}
 		others := slices.DeleteFunc(slices.Collect(state.Masters(snap)), func(n *model.Node) bool { return n.ID == vol.Primary })
-		if !slices.ContainsFunc(others, func(n *model.Node) bool { return s.Cluster.Alive(n.ID) }) || snap.Wait(ctx, state.Volumes.Name) != nil {
+		if !slices.ContainsFunc(others, func(n *model.Node) bool { return s.Cluster.Alive(n.ID) }) {
 			return len(others) == 0
+		}
+		if waiting(); snap.Wait(ctx, state.Volumes.Name) != nil {
+			return false
 		}
 	}
 }

@@ -107,6 +107,9 @@ func (v *Service) clone(ctx context.Context, from, to string, replace bool, sett
 		}
 	}
 	made, err := v.duplicate(ctx, source, to)
+	if err == nil && replace {
+		v.sync(ctx) // without a leader, the entry fails, too
+	}
 	like := settings(*source)
 	if err == nil && replace && (like == nil || like.Identity() != old.Identity()) { // the user has not given up the data of another one
 		err = model.Errorf(model.CodeConflict, "volume %s was not restored", to).Because("another command has deleted or restored it meanwhile").

@@ -145,10 +145,13 @@ func TestRestoreSparesTheNextVolumeOfItsName(t *testing.T) {
 	c, v := singleMaster(t)
 	c.Must(&command.PutVolume{Volume: model.Volume{Name: "to", ID: "old"}})
 	to := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "to") }
-	err := v.clone(t.Context(), "data", "to", true, func(model.Volume) *model.Volume {
-		c.Must(&command.DeleteVolume{Name: "to"}, &command.PutVolume{Volume: model.Volume{Name: "to", ID: "next"}})
-		return to()
-	})
+	v.Sync = func(context.Context) error { // only then does this master learn of it
+		if len(v.server.Volumes()) > 1 && to().ID == "old" {
+			c.Must(&command.DeleteVolume{Name: "to"}, &command.PutVolume{Volume: model.Volume{Name: "to", ID: "next"}})
+		}
+		return nil
+	}
+	err := v.Clone(t.Context(), "data", "to", true)
 	if model.CodeOf(err) != model.CodeConflict || to().ID != "next" || len(v.server.Volumes()) != 1 {
 		t.Errorf("%v; the state has %s, the master %v", err, to().Identity(), v.server.Volumes())
 	}
