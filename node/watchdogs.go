@@ -61,6 +61,7 @@ func (n *Node) readSample(s *doctor.Sample, all bool) {
 		s.Stale, s.Contact = !f.Fresh(), f.Heard()
 	}
 	n.checkup.Sample(s, n.ready.Leader(), n.voters())
+	n.watchdogs.Unfit("it is cut off from another master", n.checkup.Cuts.Unfit(n.cfg.ID))
 	if all {
 		n.readMore(s)
 	}

@@ -77,7 +77,7 @@ func newMaster(t *testing.T, name string) *master {
 	m.secrets, m.volumes = keeper.Secrets, cfg.Dir("volumes")
 	m.keys = string(cfg.PKI())
 	shared, err := volumes.Open(volumes.Config{Node: cfg, Store: m.Cluster.Store, Proposer: m.Cluster, Sync: sync, Log: log,
-		Lost: func(string) bool { return false }, CutFrom: func(string) []string { return nil }})
+		Lost: func(string) bool { return false }, CutFrom: func(string) []string { return nil }, Leader: func() string { return cfg.ID }})
 	fail(err)
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 1)

@@ -14,6 +14,10 @@ const (
 	cutTime = 1500 * time.Millisecond
 	// callsCutTime is cutTime if only calls are known to fail, as they also do under overload.
 	callsCutTime = 15 * time.Second
+	// settleTime is how much later the other links of a node may show the same fault, since working ones are probed in turns.
+	settleTime = 5 * time.Second
+	// handOverTime is how long a cut must have lasted before a leader that was to hand over because of it is expected to stay.
+	handOverTime = 2 * settleTime
 )
 
 // Cuts has the pairs of running nodes that cannot call each other. Gossip counts both as alive as long as a third node reaches
@@ -23,25 +27,42 @@ type Cuts struct {
 	seen     map[call]time.Time  // since when each has failed in every sample
 	callers  map[string][]string // see From
 	isolated map[string]bool
+	unfit    map[string]bool
 }
 
 type call struct{ from, to string }
 
+// cuts says for how long calls have counted as cut.
+type cuts map[call]time.Duration
+
+func (c cuts) lasts(from, to string, least time.Duration) bool {
+	age, cut := c[call{from, to}]
+	return cut && age >= least
+}
+
+// roles are those of the nodes at the time of a sample.
+type roles struct {
+	leader  string // "": unknown
+	voters  []string
+	master  func(id string) bool
+	answers func(id string) bool
+}
+
 // note takes the faults of a sample.
-func (c *Cuts) note(faults []gossip.Fault, voters []string, answers func(id string) bool) {
+func (c *Cuts) note(faults []gossip.Fault, r roles) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	before := c.seen
+	before, cut := c.seen, cuts{}
 	c.seen, c.callers, c.isolated = map[call]time.Time{}, map[string][]string{}, map[string]bool{}
-	cut := map[call]bool{}
 	fails := func(k call, hold time.Duration) {
-		if c.seen[k] = cmp.Or(before[k], time.Now()); time.Since(c.seen[k]) >= hold {
-			cut[k], c.callers[k.to] = true, append(c.callers[k.to], k.from)
+		c.seen[k] = cmp.Or(before[k], time.Now())
+		if age := time.Since(c.seen[k]) - hold; age >= 0 {
+			cut[k] = age
 		}
 	}
 	for _, f := range faults {
 		switch {
-		case f.Kind == gossip.FaultDatagrams, !answers(f.From), !answers(f.To):
+		case f.Kind == gossip.FaultDatagrams, !r.answers(f.From), !r.answers(f.To):
 		case f.Kind == gossip.FaultCut, f.Kind == gossip.FaultOneWay: // a call needs both directions
 			fails(call{f.From, f.To}, cutTime)
 			fails(call{f.To, f.From}, cutTime)
@@ -49,17 +70,45 @@ func (c *Cuts) note(faults []gossip.Fault, voters []string, answers func(id stri
 			fails(call{f.From, f.To}, callsCutTime)
 		}
 	}
-	for k := range cut {
-		for _, id := range []string{k.from, k.to} {
-			votes, reached := slices.Contains(voters, id), 0
-			for _, v := range voters {
-				if answers(v) && !cut[call{id, v}] && !(votes && cut[call{v, id}]) { // agents fetch the state themselves
-					reached++
-				}
-			}
-			c.isolated[id] = reached == 0 || votes && reached <= len(voters)/2
+	for k, age := range cut {
+		if age >= settleTime {
+			c.callers[k.to] = append(c.callers[k.to], k.from)
+		}
+		c.isolated[k.from], c.isolated[k.to] = cut.isolates(k.from, r), cut.isolates(k.to, r)
+	}
+	c.unfit = cut.unfit(r)
+}
+
+// isolates implements Cuts.Isolated.
+func (c cuts) isolates(id string, r roles) bool {
+	if id == r.leader { // it would not lead without a majority
+		return false
+	}
+	if r.master(id) && c.lasts(r.leader, id, handOverTime) { // only the leader replicates the log
+		return true
+	}
+	votes, reached := slices.Contains(r.voters, id), 0
+	for _, v := range r.voters {
+		if r.answers(v) && !c.lasts(id, v, 0) && !(votes && c.lasts(v, id, 0)) { // agents fetch the state themselves
+			reached++
 		}
 	}
+	return reached == 0 || votes && reached <= len(r.voters)/2
+}
+
+// unfit returns the voters for Cuts.Unfit.
+func (c cuts) unfit(r roles) map[string]bool {
+	hasCut := func(id string, least time.Duration) bool {
+		return slices.ContainsFunc(r.voters, func(v string) bool { return c.lasts(id, v, least) || c.lasts(v, id, least) })
+	}
+	if !slices.ContainsFunc(r.voters, func(v string) bool { return r.answers(v) && !hasCut(v, 0) }) {
+		return nil
+	}
+	out := map[string]bool{}
+	for _, v := range r.voters {
+		out[v] = hasCut(v, settleTime)
+	}
+	return out
 }
 
 // From returns the nodes that cannot call one. The caller must not modify the result.
@@ -69,9 +118,16 @@ func (c *Cuts) From(id string) []string {
 	return c.callers[id]
 }
 
-// Isolated reports whether cuts leave a master that votes without a majority, or another node without any such master.
+// Isolated reports whether cuts leave a master without its leader, a voter without a majority, or another node without any voter.
 func (c *Cuts) Isolated(id string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.isolated[id]
+}
+
+// Unfit reports whether a voter should not lead: it is cut off from another one, and a third one is connected to all.
+func (c *Cuts) Unfit(id string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.unfit[id]
 }

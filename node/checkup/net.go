@@ -95,7 +95,10 @@ func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 	}
 	s.Volumes, s.Backup = c.volumes(snap)
 	faults := c.faults(s.Now)
-	c.Cuts.note(faults, voters, c.Members.Answers)
+	c.Cuts.note(faults, roles{leader: leader, voters: voters, answers: c.Members.Answers, master: func(id string) bool {
+		n := present(snap, id)
+		return n != nil && n.Role == model.RoleMaster
+	}})
 	for _, f := range faults {
 		from, to := present(snap, f.From), present(snap, f.To)
 		// If only one direction works, gossip may wrongly count a node as dead.

@@ -32,15 +32,15 @@ func (v *Service) newestTerm(vol *model.Volume) term {
 	return term{vol.Term, vol.Primary}
 }
 
-// watchPrimaries lets the mounts of a master follow their volumes while it cannot write the cluster's log, and so learns of
-// no move. It returns when ctx ends.
+// watchPrimaries lets the mounts of a master follow their volumes while it cannot write the cluster's log or has no leader, and
+// so learns of no move. It returns when ctx ends.
 func (v *Service) watchPrimaries(ctx context.Context) {
 	for sleep.For(ctx, sleep.Next(watchEvery)) == nil {
-		if !v.Lost(v.Node.ID) {
+		if !v.Lost(v.Node.ID) && v.Leader() != "" {
 			continue
 		}
 		for n := range state.Masters(v.Store.Snapshot()) {
-			if !v.Lost(n.ID) {
+			if n.ID != v.Node.ID && !v.Lost(n.ID) {
 				v.askPrimaries(ctx, n)
 			}
 		}

@@ -239,7 +239,7 @@ func (v *Service) hand(ctx context.Context, vol *model.Volume, why string, candi
 			continue
 		}
 		if v.Lost(to) { // it may answer, and yet never learn that it shall serve the volume
-			unfit = fmt.Errorf("%w: node %s does not answer, or cannot write its log", errUnfit, to)
+			unfit = fmt.Errorf("%w: node %s does not answer, is cut off, or cannot write its log", errUnfit, to)
 			continue
 		}
 		// Without writes, nobody has noticed if that master is gone or has an older disk.

@@ -144,7 +144,8 @@ func TestUnusedVolumesAreUnmountedOnlyWhenTheStateIsCurrent(t *testing.T) {
 func storage(t *testing.T, c *commandtest.Cluster, id, dir string) *Service {
 	t.Helper()
 	v := &Service{Config: Config{Node: config.Config{ID: id, Data: t.TempDir(), Run: t.TempDir()}, Store: c.Store, Proposer: c, Log: slog.New(slog.DiscardHandler),
-		Sync: func(context.Context) error { return nil }, Lost: func(string) bool { return false }, CutFrom: func(string) []string { return nil }}}
+		Sync: func(context.Context) error { return nil }, Lost: func(string) bool { return false }, CutFrom: func(string) []string { return nil },
+		Leader: func() string { return id }}}
 	var err error
 	if v.server, err = server.Open(dir, server.Options{Reserve: 1 << 20, Authorize: v.authorize, Users: v.users, Copies: v.copies, Blocks: v.blocks}); err != nil {
 		t.Fatal(err)

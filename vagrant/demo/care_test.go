@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -100,28 +101,33 @@ func TestCareOfVolumes(t *testing.T) {
 	c.refuses("no space left", "volumes", "cp", large, "trial:/again")
 }
 
-// renamesFile is for deployShell. It shows that the app can use its volume.
-const renamesFile = `
-  args: [sh, -c, "while sleep 0.2; do test -e /data/file && mv /data/file /data/seen; done"]`
+// answersFile is for deployShell. It shows that the app can use its volume.
+const answersFile = `
+  args: [sh, -c, "while sleep 0.2; do test -e /data/file && : >/data/seen; done"]`
 
 // TestPartialPartitions cuts only some links of a volume's master, so that gossip still counts it as alive.
 func TestPartialPartitions(t *testing.T) {
 	t.Parallel()
 	needs.Root(t)
 	c := newCare(t, "mm1", "mm2", "mm3", "ms1")
-	for i, cut := range []string{"partition mm2 / ms1", "partition mm2 / mm1 mm3"} {
+	for i, cut := range []string{"PRIMARY / ms1", "PRIMARY / LEADER", "PRIMARY / LEADER THIRD"} {
 		name := fmt.Sprint("app", i)
-		c.deployShell(name, "ms1", renamesFile)
-		if c.volume(name).PrimaryName != "mm2" {
-			c.eventually(func(ctx context.Context) error { return c.prints(ctx, "serves", "volumes", "move", name, "mm2") })
+		c.deployShell(name, "ms1", answersFile)
+		leader := c.leader()
+		followers := slices.DeleteFunc([]string{"mm1", "mm2", "mm3"}, func(m string) bool { return m == leader })
+		primary, third := followers[0], followers[1]
+		if c.volume(name).PrimaryName != primary {
+			c.eventually(func(ctx context.Context) error { return c.prints(ctx, "serves", "volumes", "move", name, primary) })
 			c.volume(name)
 		}
-		c.must(append(strings.Fields("chaos "+cut), "--for", "5m", "--dir", c.o.Dir)...)
+		cut = strings.NewReplacer("PRIMARY", primary, "LEADER", leader, "THIRD", third).Replace(cut)
+		c.must(append(strings.Fields("chaos partition "+cut), "--for", "5m", "--dir", c.o.Dir)...)
+		volumes := []string{"lab", "exec", third, "--", "appliance", "volumes"}
 		c.eventually(func(ctx context.Context) error {
-			_, err := c.run(ctx, "volumes", "cp", c.o.ClusterFile, name+":/file")
+			_, err := c.run(ctx, append(volumes, "cp", "/etc/passwd", name+":/file")...)
 			return err
 		})
-		c.eventually(func(ctx context.Context) error { return c.prints(ctx, "seen", "volumes", "ls", name) })
+		c.eventually(func(ctx context.Context) error { return c.prints(ctx, "seen", append(volumes, "ls", name)...) })
 		c.must("chaos", "heal", "--dir", c.o.Dir)
 		c.volume(name)
 	}
@@ -136,15 +142,14 @@ func TestFullMaster(t *testing.T) {
 	c.check(c.open())
 	c.must("volumes", "create", "old")
 	full := "mm3"
-	var status api.Status
-	if c.check(json.Unmarshal([]byte(c.must("status", "--json")), &status)); status.Leader == full {
+	if c.leader() == full {
 		full = "mm2" // a master ends if it cannot store the term of an election
 	}
 	if c.volume("old").PrimaryName != full {
 		c.must("volumes", "move", "old", full)
 		c.volume("old")
 	}
-	c.deployShell("old", full, renamesFile)
+	c.deployShell("old", full, answersFile)
 	c.must("chaos", "fulldisk", full, "--for", "5m", "--dir", c.o.Dir)
 	c.says("serves old now", "volumes", "move", "old")
 	for _, name := range []string{"first", "second"} {
@@ -154,7 +159,8 @@ func TestFullMaster(t *testing.T) {
 		c.must("volumes", "cp", c.o.ClusterFile, name+":/file")
 	}
 	c.eventually(func(ctx context.Context) error { return c.prints(ctx, "seen", "volumes", "ls", "old") }) // its app has followed
-	c.eventually(func(ctx context.Context) error {                                                         // its commands name the cause, also if an election has ended it
+	// Its commands name the cause, also if an election has ended it.
+	c.eventually(func(ctx context.Context) error {
 		_, err := c.run(ctx, "lab", "exec", full, "--", "appliance", "volumes", "snapshot", "old")
 		if said := fmt.Sprint(err); !strings.Contains(said, "cannot write its log") && !strings.Contains(said, "is full: only") {
 			return fmt.Errorf("a snapshot on %s: %s", full, said)
@@ -218,6 +224,14 @@ func (c care) refuses(why string, args ...string) {
 	if _, err := c.run(c.t.Context(), args...); err == nil || !strings.Contains(err.Error(), why) {
 		c.check(fmt.Errorf("appliance %v: want the error %q, got %v", args, why, err))
 	}
+}
+
+// leader returns the name of its machine.
+func (c care) leader() string {
+	c.t.Helper()
+	var status api.Status
+	c.check(json.Unmarshal([]byte(c.must("status", "--json")), &status))
+	return status.Leader
 }
 
 // onHost returns where the host has a directory below the data of the first machine.
