@@ -191,6 +191,9 @@ func (r *run) runStep(ctx context.Context, st Step) (Active, error) {
 	if st.Replaced {
 		return r.lose(ctx, st)
 	}
+	if st.Bypassed {
+		return r.bypass(ctx, st)
+	}
 	if st.On == "volume" && st.Do != wipe {
 		if _, err := r.gather(ctx, st.On); err != nil {
 			return Active{}, err

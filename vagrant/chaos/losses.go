@@ -61,6 +61,40 @@ func (r *run) lose(ctx context.Context, st Step) (Active, error) {
 	return a, nil
 }
 
+const (
+	bypassRule = "one broken link stalls writes to volumes for 20 s at worst"
+	worstCut   = 20 * time.Second
+)
+
+// bypass carries out a step whose fault of links lasts until all writers are served in spite of it.
+func (r *run) bypass(ctx context.Context, st Step) (Active, error) {
+	r.awaitRecovery(ctx) // from the previous step
+	ends, err := r.control.resolve(ctx, groups(st.On))
+	if err == nil {
+		_, err = r.gather(ctx, ends[0][0])
+	}
+	if err != nil {
+		return Active{}, err
+	}
+	r.load.swapStall()
+	a, err := r.control.Begin(ctx, Spec{Kind: st.Do, Groups: ends, For: lostTime})
+	if err != nil {
+		return Active{}, err
+	}
+	err = r.load.awaitWrites(ctx)
+	if ctx.Err() != nil {
+		return Active{}, ctx.Err()
+	}
+	stall := r.load.swapStall()
+	a.Title += fmt.Sprintf(": writes stalled for %.2f s", stall.Seconds())
+	if r.results.check(bypassRule, 1); err != nil || stall > worstCut {
+		r.results.violate(bypassRule, "%s", a.Title)
+	}
+	r.heal(ctx)
+	a.Until = time.Now()
+	return a, nil
+}
+
 // replacesMasters reports whether all steps are carried out by lose.
 func (sc Scenario) replacesMasters() bool {
 	return !slices.ContainsFunc(sc.Steps, func(st Step) bool { return !st.Replaced })

@@ -33,6 +33,8 @@ type Step struct {
 	// Replaced says that the fault lasts until another master serves the volumes. For is only an estimate then; later
 	// steps wait.
 	Replaced bool
+	// Bypassed is Replaced for a fault of links: the volumes are on the first target, and it lasts until they are written again.
+	Bypassed bool
 }
 
 // What a step can do besides faults.
@@ -96,6 +98,10 @@ var Scenarios = []Scenario{
 		{At: 2 * s, Do: fault.SlowDisk, On: "volume", For: 12 * s, Spec: Spec{Delay: 300 * time.Millisecond}},
 		{At: 18 * s, Do: fault.FullDisk, On: "volume", For: 12 * s},
 		{At: 34 * s, Do: fault.HungDisk, On: "volume", Replaced: true, For: 12 * s}}, false, true},
+	{"volume-links", "the master that serves the volumes is cut off from the leader, from a follower, and from a writer, while all others reach it", 32 * s, []Step{
+		{At: 1 * s, Every: 32 * s, Do: Partition, On: "follower / leader", Bypassed: true, For: 12 * s},
+		{At: 14 * s, Every: 32 * s, Do: Partition, On: "leader / follower", Bypassed: true, For: 3 * s},
+		{At: 19 * s, Every: 32 * s, Do: Partition, On: "master / ms1", Bypassed: true, For: 12 * s}}, false, true},
 	{"restart-all", "the services are restarted gracefully, one after the other, as in an upgrade", 26 * s, []Step{
 		{At: 1 * s, Every: 3500 * time.Millisecond, Do: restart, On: "next"}}, false, false},
 	{"slow-links", "a master and an agent have slow network links", 28 * s, []Step{
