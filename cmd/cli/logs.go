@@ -137,16 +137,24 @@ func (a *app) appLogs(ctx context.Context, c *Client, id string, f logFlags) err
 	if len(tasks) == 0 {
 		return model.Errorf(model.CodeNotFound, "%s has no instances", id).Try("see: appliance apps, appliance ps --all")
 	}
-	ids := make([]string, len(tasks))
-	for i, t := range tasks {
-		ids[i] = t.ID
+	var ids []string
+	for _, t := range tasks {
+		if t.Node != "" {
+			ids = append(ids, t.ID)
+		}
+	}
+	if len(ids) == 0 {
+		return model.Errorf(model.CodeConflict, "no instance of %s has started", id).Because("no node was chosen yet").Try("see why: appliance why %s", id)
 	}
 	return a.taskLogs(ctx, c, ids, f)
 }
 
 // taskLogs shows the output of tasks line by line. Each line names its task if there are several.
 func (a *app) taskLogs(ctx context.Context, c *Client, tasks []string, f logFlags) error {
-	group, ctx := errgroup.WithContext(ctx)
+	group := new(errgroup.Group) // a node that is away must not hide the output of the others
+	if f.follow {
+		group, ctx = errgroup.WithContext(ctx) // its error would never be shown
+	}
 	var out sync.Mutex
 	for _, id := range tasks {
 		prefix := ""
