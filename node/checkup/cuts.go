@@ -18,6 +18,8 @@ const (
 	settleTime = 5 * time.Second
 	// handOverTime is how long a cut must have lasted before a leader that was to hand over because of it is expected to stay.
 	handOverTime = 2 * settleTime
+	// flapTime is how long a link between voters that was cut is expected to fail again.
+	flapTime = 5 * time.Minute
 )
 
 // Cuts has the pairs of running nodes that cannot call each other. Gossip counts both as alive as long as a third node reaches
@@ -28,6 +30,7 @@ type Cuts struct {
 	callers  map[string][]string // see From
 	isolated map[string]bool
 	unfit    map[string]bool
+	unfitAt  time.Time // of the last sample in which a voter was
 }
 
 type call struct{ from, to string }
@@ -76,7 +79,9 @@ func (c *Cuts) note(faults []gossip.Fault, r roles) {
 		}
 		c.isolated[k.from], c.isolated[k.to] = cut.isolates(k.from, r), cut.isolates(k.to, r)
 	}
-	c.unfit = cut.unfit(r)
+	if c.unfit = cut.unfit(r); len(c.unfit) > 0 {
+		c.unfitAt = time.Now()
+	}
 }
 
 // isolates implements Cuts.Isolated.
@@ -106,7 +111,9 @@ func (c cuts) unfit(r roles) map[string]bool {
 	}
 	out := map[string]bool{}
 	for _, v := range r.voters {
-		out[v] = hasCut(v, settleTime)
+		if hasCut(v, settleTime) {
+			out[v] = true
+		}
 	}
 	return out
 }
@@ -130,4 +137,11 @@ func (c *Cuts) Unfit(id string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.unfit[id]
+}
+
+// Recent reports whether a voter was Unfit in the last minutes, so that leadership should stay where it is.
+func (c *Cuts) Recent() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return time.Since(c.unfitAt) < flapTime
 }

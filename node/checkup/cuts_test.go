@@ -76,6 +76,10 @@ func TestConsequencesOfCuts(t *testing.T) {
 			if sample(nil) != (result{}) || sample(faults) != (result{}) {
 				t.Errorf("%+v: a fault counts that has ended", c)
 			}
+			recent := cuts.Recent()
+			if time.Sleep(flapTime); recent != (c.want.unfit != "") || cuts.Recent() {
+				t.Errorf("%+v: recent is %t at first, and %t later", c, recent, cuts.Recent())
+			}
 		})
 	}
 }
