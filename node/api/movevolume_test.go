@@ -21,6 +21,11 @@ import (
 type reported struct {
 	api.Volumes
 	status map[string]model.VolumeStatus
+	cut    []string // masters that a user of the volume cannot reach
+}
+
+func (r reported) ReachedByUsers(master string, _ *model.Volume) bool {
+	return !slices.Contains(r.cut, master)
 }
 
 func (r reported) Status(context.Context) map[string]model.VolumeStatus { return r.status }
@@ -142,5 +147,33 @@ func TestMoveVolumeToAMasterThatIsDown(t *testing.T) {
 		if h.call(t, http.MethodPost, "/volumes/move", `{"name": "`+name+`", "to": "mm2"}`, &answer); !strings.Contains(fmt.Sprint(answer), "mm2 does not answer") {
 			t.Errorf("%s: %v", name, answer)
 		}
+	}
+}
+
+func TestMoveVolumeStaysReachable(t *testing.T) {
+	all := []string{"id-mm1", "id-mm2", "id-mm3"}
+	for _, c := range []struct {
+		cut      []string
+		to, next string
+	}{
+		{all[1:2], "mm2", ""},
+		{all[1:2], "", "id-mm3"},
+		{all[1:], "", ""},
+		{all, "mm2", "id-mm2"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newFixture(t)
+			h.Node("mm2", "192.0.2.2", model.RoleMaster)
+			h.Node("mm3", "192.0.2.3", model.RoleMaster)
+			raiseLevel(h)
+			h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: all, Members: all}})
+			h.server.Cluster, h.server.Volumes = without{cluster: cluster{h}}, reported{cut: c.cut}
+			var answer map[string]any
+			h.call(t, http.MethodPost, "/volumes/move", `{"name": "data", "to": "`+c.to+`"}`, &answer)
+			next := state.Volumes.Get(h.Store.Snapshot(), "data").Next
+			if next != c.next || strings.Contains(fmt.Sprint(answer), "cannot reach that master") != (next == "") {
+				t.Errorf("%+v: moves to %q: %v", c, next, answer)
+			}
+		})
 	}
 }

@@ -24,6 +24,8 @@ type Volumes interface {
 	Clone(ctx context.Context, from, to string, replace bool) error
 	// HasCopy returns an error unless a master answers and has data of a volume, which may be outdated.
 	HasCopy(ctx context.Context, vol *model.Volume, node string) error
+	// ReachedByUsers reports whether all running nodes with tasks that mount a volume can connect to a master.
+	ReachedByUsers(master string, vol *model.Volume) bool
 	// FirstWithSpace returns the first of one or more masters whose disk works and has enough space, or else the one with most.
 	FirstWithSpace(ctx context.Context, masters []string) string
 	// Status returns what the primaries know about their volumes, by identity.
@@ -134,13 +136,15 @@ func (s *Server) volumeRoutes() {
 // took. It reports those without a second copy, and those that exceed their limit.
 func (s *Server) awaitRestored(ctx context.Context, began time.Time, report func(string), names ...string) {
 	until := time.Now().Add(writeTimeout + 3*time.Since(began))
-	status := sync.OnceValue(func() map[string]model.VolumeStatus { return s.Volumes.Status(ctx) })
 	for _, name := range names {
 		if !s.awaitSecondCopy(ctx, name, time.Until(until), report) {
 			report("only one master has " + name + " so far; appliance volumes shows when others have it, too")
 		}
 		if vol := state.Volumes.Get(s.Store.Snapshot(), name); vol != nil && vol.MaxBytes > 0 {
-			if note := excess(&ResizeVolume{Name: name, MaxBytes: vol.MaxBytes}, status()[vol.Identity()]); note != "" {
+			wait, cancel := context.WithTimeout(ctx, moveTime)
+			status, _ := s.servedStatus(wait, name, vol.Primary) // without one there is no note
+			cancel()
+			if note := excess(&ResizeVolume{Name: name, MaxBytes: vol.MaxBytes}, status); note != "" {
 				report(note)
 			}
 		}

@@ -49,7 +49,8 @@ func (r *Reader) Logs(ctx context.Context, t *model.Task, stream string, follow 
 	}
 	resp, err := r.Client.Do(req)
 	if err != nil {
-		return model.Errorf(model.CodeUnavailable, "node %s does not answer", node.Name).Because("%v", err)
+		return model.Errorf(model.CodeUnavailable, "node %s does not answer", node.Name).Because("%v", err).
+			Try("see whether it is down: appliance doctor; if only its link to this machine is, run the command on another one")
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {

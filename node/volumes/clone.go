@@ -150,7 +150,7 @@ func (v *Service) duplicate(ctx context.Context, source *model.Volume, to string
 	if identified(v.Store.Snapshot(), source.Identity()) == nil {
 		return made, failed.Because("it was deleted or restored meanwhile").Try("list the volumes: appliance volumes")
 	}
-	return made, failed.Because("%v", err).Try("run the command again: a copy ends when its volume gets another master. If that does not help: appliance doctor")
+	return made, failed.Because("%v", err).Try("run the command again: a copy ends when its volume gets another master. If this machine cannot reach that one, run it on another master; see: appliance doctor")
 }
 
 // install adds a new volume to the state, in place of an old one with its name if replace is true. After an

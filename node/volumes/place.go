@@ -49,14 +49,14 @@ func (v *Service) reasonToLeave(vol *model.Volume) string {
 	if free, err := v.server.FreeFor(vol.Identity()); err == nil && free < lowSpace {
 		return "the disk of " + v.Node.Name + " is nearly full"
 	}
-	if !v.reachedByUsers(v.Node.ID, vol) {
+	if !v.ReachedByUsers(v.Node.ID, vol) {
 		return "a node that uses it cannot reach " + v.Node.Name
 	}
 	return ""
 }
 
-// reachedByUsers reports whether all running nodes with tasks that mount a volume can connect to a master.
-func (v *Service) reachedByUsers(master string, vol *model.Volume) bool {
+// ReachedByUsers reports whether all running nodes with tasks that mount a volume can connect to a master, given by id.
+func (v *Service) ReachedByUsers(master string, vol *model.Volume) bool {
 	return !slices.ContainsFunc(v.CutFrom(master), func(node string) bool {
 		return !v.Lost(node) && len(claims(v.Store.Snapshot(), vol.Identity(), node)) > 0 // a lost one may not learn of a move
 	})
@@ -67,7 +67,7 @@ func (v *Service) reachedByUsers(master string, vol *model.Volume) bool {
 func (v *Service) betterMaster(ctx context.Context, vol *model.Volume) (best string) {
 	most := uint64(enoughSpace)
 	for _, id := range others(vol.InSync, v.Node.ID) {
-		if !v.reachedByUsers(id, vol) {
+		if !v.ReachedByUsers(id, vol) {
 			continue
 		}
 		if free := v.spaceOn(ctx, id, vol.Identity()); free >= most {

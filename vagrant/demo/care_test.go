@@ -99,6 +99,13 @@ func TestCareOfVolumes(t *testing.T) {
 		}
 	}
 	c.refuses("no space left", "volumes", "cp", large, "trial:/again")
+	c.must("volumes", "cp", large, volume+":/large")
+	c.must("volumes", "resize", volume, "2M")
+	for _, name := range []string{"full1", "full2", "full3"} { // one master does not wait for a second copy
+		if res, err := c.Command(t.Context(), "volumes", "clone", volume, name); err != nil || !strings.Contains(res.Stderr, "more than its limit") {
+			t.Errorf("a clone above its limit: %q, %v", res.Stderr, err)
+		}
+	}
 }
 
 // answersFile is for deployShell. It shows that the app can use its volume.
