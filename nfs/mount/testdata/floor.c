@@ -48,12 +48,14 @@ static void reply(int dev, struct fuse_in_header *in, int error, void *body, siz
 
 #define REPLY(type, ...) reply(dev, in, 0, &(struct type){__VA_ARGS__}, sizeof(struct type))
 
-// answer is the file system. The sync of a small write begins before the program asks for it.
-static void answer(int dev, int conn) {
+// answer is the file system. The sync of a small write begins before the program asks for it. The second block of the file
+// goes to the disk without the server, as with a journal on the host.
+static void answer(int dev, int conn, int journal) {
 	struct fuse_attr dir = {.ino = 1, .mode = S_IFDIR | 0700, .nlink = 1}, file = {.ino = 2, .size = SIZE, .mode = S_IFREG | 0600, .nlink = 1};
 	struct fuse_in_header *in = (void *)buf;
 	struct fuse_write_in *w = (void *)(in + 1);
-	int sync = 0, syncing = 0;
+	int sync = 0, syncing = 0, direct = 0;
+	long at = 0;
 	while (read(dev, buf, 2 * MIB) > 0) {
 		switch (in->opcode) {
 		case FUSE_INIT:
@@ -73,6 +75,12 @@ static void answer(int dev, int conn) {
 			reply(dev, in, 0, buf + 2 * MIB, ((struct fuse_read_in *)w)->size);
 			break;
 		case FUSE_WRITE:
+			if ((direct = w->offset == BLOCK)) {
+				REPLY(fuse_write_out, w->size);
+				must(pwrite(journal, buf, BLOCK, at = (at + BLOCK) % SIZE), "write");
+				must(fdatasync(journal), "sync");
+				break;
+			}
 			if (!(syncing = w->size == BLOCK))
 				REPLY(fuse_write_out, w->size);
 			must(writev(conn, (struct iovec[]){{&w->size, sizeof w->size}, {w + 1, w->size}, {&sync, sizeof sync}}, 2 + syncing), "send");
@@ -80,9 +88,10 @@ static void answer(int dev, int conn) {
 				REPLY(fuse_write_out, w->size);
 			break;
 		case FUSE_FSYNC:
-			if (!syncing)
+			if (!direct && !syncing)
 				must(write(conn, &sync, sizeof sync), "send");
-			must(read(conn, buf + MIB, 1), "receive");
+			if (!direct)
+				must(read(conn, buf + MIB, 1), "receive");
 			reply(dev, in, 0, NULL, 0);
 			break;
 		case FUSE_FORGET:
@@ -97,6 +106,11 @@ static void answer(int dev, int conn) {
 
 static void small_write(int fd) {
 	must(pwrite(fd, buf, BLOCK, 0), "write");
+	must(fsync(fd), "sync");
+}
+
+static void direct_write(int fd) {
+	must(pwrite(fd, buf, BLOCK, BLOCK), "write");
 	must(fsync(fd), "sync");
 }
 
@@ -153,12 +167,13 @@ int main(void) {
 	}
 	pid_t client = must(fork(), "fork");
 	if (client == 0) {
-		answer(dev, conn[0]);
+		answer(dev, conn[0], data);
 		return 0;
 	}
 	int volume = must(open("mount/file", O_RDWR), "open");
 	must(umount2("mount", MNT_DETACH), "unmount"); // so all ends with this process
 	compare("fsync", small_write, volume);
+	compare("fsync without the server", direct_write, volume);
 	compare("write", large_write, volume);
 	compare("read", cached_read, volume);
 
