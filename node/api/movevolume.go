@@ -85,32 +85,24 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 
 // awaitServed returns when the master that has got a volume has opened it.
 func (s *Server) awaitServed(ctx context.Context, name, to string) (VolumeMoved, error) {
-	moved := VolumeMoved{Volume: name, Node: nodeName(s.Store.Snapshot(), to)}
-	if _, whyNot := s.servedStatus(ctx, name, to); whyNot != "" {
-		return moved, model.Errorf(model.CodeUnavailable, "%s has got volume %s, but does not serve it", moved.Node, name).Because("%s", whyNot).
-			Try("see where it is and why: appliance volumes, appliance doctor")
-	}
-	return moved, nil
-}
-
-// servedStatus returns the status of a volume as soon as a master serves it, or else why that does not. ctx must end within moveTime.
-func (s *Server) servedStatus(ctx context.Context, name, master string) (_ model.VolumeStatus, whyNot string) {
 	const askEvery = 100 * time.Millisecond
-	whyNot = "it has not reported that in " + moveTime.String()
+	moved, why := VolumeMoved{Volume: name, Node: nodeName(s.Store.Snapshot(), to)}, "it has not reported that in "+moveTime.String()
 	for ctx.Err() == nil {
 		all := s.Volumes.Status(ctx)
 		v := state.Volumes.Get(s.Store.Snapshot(), name)
-		if v == nil || v.Primary != master {
-			return model.VolumeStatus{}, "the volume has moved again, or was removed"
+		if v == nil || v.Primary != to {
+			why = "the volume has moved again, or was removed"
+			break
 		}
 		status, known := all[v.Identity()]
 		if known && status.Failed == "" {
-			return status, ""
+			return moved, nil
 		}
-		whyNot = cmp.Or(status.Failed, whyNot)
+		why = cmp.Or(status.Failed, why)
 		_ = sleep.For(ctx, askEvery)
 	}
-	return model.VolumeStatus{}, whyNot
+	return moved, model.Errorf(model.CodeUnavailable, "%s has got volume %s, but does not serve it", moved.Node, name).Because("%s", why).
+		Try("see where it is and why: appliance volumes, appliance doctor")
 }
 
 // forceMove has a master serve a volume with a copy that is not complete. The other copies are replaced by it.
@@ -151,15 +143,9 @@ func (s *Server) moveTarget(ctx context.Context, snap *state.Snapshot, v *model.
 			fit = append(fit, id)
 		}
 	}
-	reached := slices.DeleteFunc(slices.Clone(fit), func(id string) bool { return !s.Volumes.ReachedByUsers(id, v) })
 	switch {
-	case len(reached) > 0:
-		return s.Volumes.FirstWithSpace(ctx, reached), nil
-	case len(fit) > 0 && !s.Volumes.ReachedByUsers(v.Primary, v): // it is no worse there
+	case len(fit) > 0:
 		return s.Volumes.FirstWithSpace(ctx, fit), nil
-	case len(fit) > 0: // it would come back at once
-		return "", model.Errorf(model.CodeConflict, "volume %s cannot move to %s", v.Name, nodeName(snap, fit[0])).Because("a node that uses the volume cannot reach that master").
-			Try("repair the link first; see which: appliance net")
 	case name == "":
 		return "", model.Errorf(model.CodeConflict, "volume %s cannot move", v.Name).Because("no other master that answers has a complete copy").Try("see where copies are: appliance volumes")
 	case nodeName(snap, v.Primary) == name:

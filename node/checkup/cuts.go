@@ -31,6 +31,8 @@ type Cuts struct {
 	isolated map[string]bool
 	unfit    map[string]bool
 	unfitAt  time.Time // of the last sample in which a voter was
+	leader   string
+	leaderAt time.Time // of the first sample with that leader
 }
 
 type call struct{ from, to string }
@@ -55,7 +57,10 @@ type roles struct {
 func (c *Cuts) note(faults []gossip.Fault, r roles) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	before, cut := c.seen, cuts{}
+	if r.leader != c.leader {
+		c.leader, c.leaderAt = r.leader, time.Now()
+	}
+	before, cut, stays := c.seen, cuts{}, time.Since(c.leaderAt) >= handOverTime
 	c.seen, c.callers, c.isolated = map[call]time.Time{}, map[string][]string{}, map[string]bool{}
 	fails := func(k call, hold time.Duration) {
 		c.seen[k] = cmp.Or(before[k], time.Now())
@@ -77,19 +82,19 @@ func (c *Cuts) note(faults []gossip.Fault, r roles) {
 		if age >= settleTime {
 			c.callers[k.to] = append(c.callers[k.to], k.from)
 		}
-		c.isolated[k.from], c.isolated[k.to] = cut.isolates(k.from, r), cut.isolates(k.to, r)
+		c.isolated[k.from], c.isolated[k.to] = cut.isolates(k.from, r, stays), cut.isolates(k.to, r, stays)
 	}
 	if c.unfit = cut.unfit(r); len(c.unfit) > 0 {
 		c.unfitAt = time.Now()
 	}
 }
 
-// isolates implements Cuts.Isolated.
-func (c cuts) isolates(id string, r roles) bool {
+// isolates implements Cuts.Isolated. stays says that the leader has had the time to hand over.
+func (c cuts) isolates(id string, r roles, stays bool) bool {
 	if id == r.leader { // it would not lead without a majority
 		return false
 	}
-	if r.master(id) && c.lasts(r.leader, id, handOverTime) { // only the leader replicates the log
+	if stays && r.master(id) && c.lasts(r.leader, id, handOverTime) { // only the leader replicates the log
 		return true
 	}
 	votes, reached := slices.Contains(r.voters, id), 0

@@ -83,3 +83,21 @@ func TestConsequencesOfCuts(t *testing.T) {
 		})
 	}
 }
+
+func TestNewLeaderHasTimeToHandOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var cuts Cuts
+		all := func(string) bool { return true }
+		for _, step := range []struct {
+			after    time.Duration
+			leader   string
+			isolated bool
+		}{{0, "3", false}, {time.Minute, "1", false}, {handOverTime - time.Second, "1", false}, {time.Second, "1", true}} {
+			time.Sleep(step.after)
+			cuts.note([]gossip.Fault{{From: "1", To: "2", Kind: gossip.FaultCut}}, roles{step.leader, []string{"1", "2", "3"}, all, all})
+			if cuts.Isolated("2") != step.isolated {
+				t.Errorf("%+v does not hold", step)
+			}
+		}
+	})
+}

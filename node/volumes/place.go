@@ -57,8 +57,11 @@ func (v *Service) reasonToLeave(vol *model.Volume) string {
 
 // ReachedByUsers reports whether all running nodes with tasks that mount a volume can connect to a master, given by id.
 func (v *Service) ReachedByUsers(master string, vol *model.Volume) bool {
+	snap := v.Store.Snapshot()
 	return !slices.ContainsFunc(v.CutFrom(master), func(node string) bool {
-		return !v.Lost(node) && len(claims(v.Store.Snapshot(), vol.Identity(), node)) > 0 // a lost one may not learn of a move
+		n := state.Nodes.Get(snap, node)
+		follows := !v.Lost(node) || n != nil && n.Role == model.RoleMaster // a lost agent learns of no move; see watchPrimaries
+		return follows && len(claims(snap, vol.Identity(), node)) > 0
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"appliance/nfs/store"
+	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
 	"appliance/raft/needs"
@@ -88,6 +89,32 @@ func TestWhenASpareMasterGetsACopy(t *testing.T) {
 		vol := &model.Volume{Primary: "a", Members: strings.Split(c.members, ""), InSync: strings.Split(c.inSync, "")}
 		if got := strings.Join(v.members(all, nil, vol), ""); got != c.want {
 			t.Errorf("%s: the members are %s", name, got)
+		}
+	}
+}
+
+func TestWhoseCutMovesAVolume(t *testing.T) {
+	for _, c := range []struct {
+		role               model.Role
+		lost, uses, counts bool
+	}{
+		{model.RoleAgent, false, true, true},
+		{model.RoleAgent, false, false, false},
+		{model.RoleAgent, true, true, false},
+		{model.RoleMaster, true, true, true},
+	} {
+		cluster := commandtest.New()
+		cluster.Node("mm1", "192.0.2.1", model.RoleMaster)
+		cluster.Must(&command.RegisterNode{Node: model.Node{ID: "id-user", Name: "user", Role: c.role, Apps: true, Status: model.NodeReady}})
+		vol := model.Volume{Name: "data", Primary: "id-mm1"}
+		cluster.Must(&command.PutVolume{Volume: vol})
+		if c.uses {
+			cluster.Deploy(model.AppSpec{ID: "/test/web", Instances: 1, Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}})
+			cluster.Run("web.1", "/test/web", "user")
+		}
+		v := Service{Config: Config{Store: cluster.Store, Lost: func(string) bool { return c.lost }, CutFrom: func(string) []string { return []string{"id-user"} }}}
+		if v.ReachedByUsers("id-mm1", &vol) == c.counts {
+			t.Errorf("%+v does not hold", c)
 		}
 	}
 }
