@@ -29,8 +29,10 @@ type VolumeMoved struct {
 	Node   string `json:"node"` // name of the master that serves it now
 }
 
-// moveTime limits the wait until the volume has moved.
-const moveTime = 15 * time.Second
+const (
+	moveTime = 15 * time.Second       // limits the wait until a volume has moved, or is opened
+	askEvery = 100 * time.Millisecond // whether it is
+)
 
 // moveVolume answers when another master serves the volume.
 func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
@@ -85,7 +87,6 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 
 // awaitServed returns when the master that has got a volume has opened it.
 func (s *Server) awaitServed(ctx context.Context, name, to string) (VolumeMoved, error) {
-	const askEvery = 100 * time.Millisecond
 	moved, why := VolumeMoved{Volume: name, Node: nodeName(s.Store.Snapshot(), to)}, "it has not reported that in "+moveTime.String()
 	for ctx.Err() == nil {
 		all := s.Volumes.Status(ctx)
@@ -143,9 +144,15 @@ func (s *Server) moveTarget(ctx context.Context, snap *state.Snapshot, v *model.
 			fit = append(fit, id)
 		}
 	}
+	reached := slices.DeleteFunc(slices.Clone(fit), func(id string) bool { return !s.Volumes.ReachedByUsers(id, v) })
 	switch {
-	case len(fit) > 0:
+	case len(reached) > 0:
+		return s.Volumes.FirstWithSpace(ctx, reached), nil
+	case len(fit) > 0 && !s.Volumes.ReachedByUsers(v.Primary, v): // it is no worse there
 		return s.Volumes.FirstWithSpace(ctx, fit), nil
+	case len(fit) > 0: // it would come back at once
+		return "", model.Errorf(model.CodeConflict, "volume %s cannot move to %s", v.Name, nodeName(snap, fit[0])).Because("a node that uses the volume cannot reach that master").
+			Try("repair the link first; see which: appliance net")
 	case name == "":
 		return "", model.Errorf(model.CodeConflict, "volume %s cannot move", v.Name).Because("no other master that answers has a complete copy").Try("see where copies are: appliance volumes")
 	case nodeName(snap, v.Primary) == name:

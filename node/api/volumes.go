@@ -13,6 +13,7 @@ import (
 	"appliance/node/shell"
 	"appliance/raft/command"
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 	"appliance/raft/state"
 )
 
@@ -140,13 +141,22 @@ func (s *Server) awaitRestored(ctx context.Context, began time.Time, report func
 		if !s.awaitSecondCopy(ctx, name, time.Until(until), report) {
 			report("only one master has " + name + " so far; appliance volumes shows when others have it, too")
 		}
-		if vol := state.Volumes.Get(s.Store.Snapshot(), name); vol != nil && vol.MaxBytes > 0 {
-			wait, cancel := context.WithTimeout(ctx, moveTime)
-			status, _ := s.servedStatus(wait, name, vol.Primary) // without one there is no note
-			cancel()
-			if note := excess(&ResizeVolume{Name: name, MaxBytes: vol.MaxBytes}, status); note != "" {
-				report(note)
-			}
+	}
+	ctx, cancel := context.WithTimeout(ctx, moveTime)
+	defer cancel()
+	var all map[string]model.VolumeStatus
+	for _, name := range names {
+		vol := state.Volumes.Get(s.Store.Snapshot(), name)
+		if vol == nil || vol.MaxBytes == 0 {
+			continue
+		}
+		status, known := all[vol.Identity()]
+		for !known && sleep.For(ctx, askEvery) == nil { // its master may not have opened it yet
+			all = s.Volumes.Status(ctx)
+			status, known = all[vol.Identity()]
+		}
+		if note := excess(&ResizeVolume{Name: name, MaxBytes: vol.MaxBytes}, status); note != "" {
+			report(note)
 		}
 	}
 }
