@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"appliance/node/api"
+	"appliance/raft/model"
 )
 
 const stallRule = "the loss of a volume's master stalls writes for 3 s in the median, 10 s at worst"
@@ -75,6 +76,9 @@ func (r *run) bypass(ctx context.Context, st Step) (Active, error) {
 	}
 	if err != nil {
 		return Active{}, err
+	}
+	if at := slices.IndexFunc(groups(st.On), func(g []string) bool { return g[0] == "leader" }); at >= 0 && ends[at][0] != r.currentLeader(ctx) {
+		return Active{}, model.Errorf(model.CodeUnavailable, "%s does not lead any more", ends[at][0])
 	}
 	r.load.swapStall()
 	a, err := r.control.Begin(ctx, Spec{Kind: st.Do, Groups: ends, For: lostTime})

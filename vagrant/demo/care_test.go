@@ -237,7 +237,13 @@ func (c care) refuses(why string, args ...string) {
 func (c care) leader() string {
 	c.t.Helper()
 	var status api.Status
-	c.check(json.Unmarshal([]byte(c.must("status", "--json")), &status))
+	c.eventually(func(ctx context.Context) error {
+		out, err := c.run(ctx, "status", "--json")
+		if err = errors.Join(err, json.Unmarshal([]byte(out), &status)); err == nil && status.Leader == "" {
+			return errors.New("there is no leader")
+		}
+		return err
+	})
 	return status.Leader
 }
 
