@@ -94,6 +94,7 @@ const separateAfter = 5 * time.Second
 // of one machine interrupts either connections through the VIP or changes, not both.
 func (n *Node) separateFromVIP(ctx context.Context) {
 	// Under load the VIP moves often, and an election takes longer. With a rival, the next leader may hold it, too.
+	// After a broken link, the next leader may be at one of its ends.
 	if !n.vip.Holds(separateAfter) || n.voter.Strained() || n.vip.Rivaled() || n.checkup.Cuts.Recent() {
 		return
 	}

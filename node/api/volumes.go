@@ -142,6 +142,11 @@ func (s *Server) awaitRestored(ctx context.Context, began time.Time, report func
 			report("only one master has " + name + " so far; appliance volumes shows when others have it, too")
 		}
 	}
+	s.reportExcess(ctx, report, names)
+}
+
+// reportExcess reports those of some new volumes that exceed their limit. It waits up to moveTime in all for their status.
+func (s *Server) reportExcess(ctx context.Context, report func(string), names []string) {
 	ctx, cancel := context.WithTimeout(ctx, moveTime)
 	defer cancel()
 	var all map[string]model.VolumeStatus

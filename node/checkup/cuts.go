@@ -37,10 +37,10 @@ type Cuts struct {
 
 type call struct{ from, to string }
 
-// cuts says for how long calls have counted as cut.
-type cuts map[call]time.Duration
+// cutAges says for how long calls have counted as cut.
+type cutAges map[call]time.Duration
 
-func (c cuts) lasts(from, to string, least time.Duration) bool {
+func (c cutAges) lasts(from, to string, least time.Duration) bool {
 	age, cut := c[call{from, to}]
 	return cut && age >= least
 }
@@ -60,7 +60,7 @@ func (c *Cuts) note(faults []gossip.Fault, r roles) {
 	if r.leader != c.leader {
 		c.leader, c.leaderAt = r.leader, time.Now()
 	}
-	before, cut, stays := c.seen, cuts{}, time.Since(c.leaderAt) >= handOverTime
+	before, cut, stays := c.seen, cutAges{}, time.Since(c.leaderAt) >= handOverTime
 	c.seen, c.callers, c.isolated = map[call]time.Time{}, map[string][]string{}, map[string]bool{}
 	fails := func(k call, hold time.Duration) {
 		c.seen[k] = cmp.Or(before[k], time.Now())
@@ -90,7 +90,7 @@ func (c *Cuts) note(faults []gossip.Fault, r roles) {
 }
 
 // isolates implements Cuts.Isolated. stays says that the leader has had the time to hand over.
-func (c cuts) isolates(id string, r roles, stays bool) bool {
+func (c cutAges) isolates(id string, r roles, stays bool) bool {
 	if id == r.leader { // it would not lead without a majority
 		return false
 	}
@@ -107,7 +107,7 @@ func (c cuts) isolates(id string, r roles, stays bool) bool {
 }
 
 // unfit returns the voters for Cuts.Unfit.
-func (c cuts) unfit(r roles) map[string]bool {
+func (c cutAges) unfit(r roles) map[string]bool {
 	hasCut := func(id string, least time.Duration) bool {
 		return slices.ContainsFunc(r.voters, func(v string) bool { return c.lasts(id, v, least) || c.lasts(v, id, least) })
 	}
@@ -123,7 +123,7 @@ func (c cuts) unfit(r roles) map[string]bool {
 	return out
 }
 
-// From returns the nodes that cannot call one. The caller must not modify the result.
+// From returns the nodes that have been unable to call one for settleTime. The caller must not modify the result.
 func (c *Cuts) From(id string) []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -144,7 +144,7 @@ func (c *Cuts) Unfit(id string) bool {
 	return c.unfit[id]
 }
 
-// Recent reports whether a voter was Unfit in the last minutes, so that leadership should stay where it is.
+// Recent reports whether a voter was Unfit in the last five minutes, so that leadership should stay where it is.
 func (c *Cuts) Recent() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

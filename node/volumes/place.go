@@ -55,7 +55,8 @@ func (v *Service) reasonToLeave(vol *model.Volume) string {
 	return ""
 }
 
-// ReachedByUsers reports whether all running nodes with tasks that mount a volume can connect to a master, given by id.
+// ReachedByUsers reports whether all running nodes with tasks that mount a volume can connect to a master, given by id. It
+// knows of a broken link only after some seconds. Safe for concurrent use.
 func (v *Service) ReachedByUsers(master string, vol *model.Volume) bool {
 	snap := v.Store.Snapshot()
 	return !slices.ContainsFunc(v.CutFrom(master), func(node string) bool {

@@ -63,7 +63,7 @@ const (
 // retryStep carries out a step, and retries it while it is refused.
 func (r *run) retryStep(ctx context.Context, st Step) (Active, error) {
 	patience := retryTime
-	if st.Replaced || st.Bypassed { // losses have no timetable, and all must be counted
+	if st.Replaced || st.Bypassed { // these have no timetable, and all must be counted
 		patience = settleTime
 	}
 	for ends := time.Now().Add(patience); ; sleep.For(ctx, retryPause) {
