@@ -41,7 +41,7 @@ func killHooks(ctx context.Context, first int) {
 	all, _ := os.ReadDir("/proc") // then there are none
 	for _, e := range all {
 		pid, err := strconv.Atoi(e.Name())
-		for err == nil && pid != first && container != "" && isHook(pid, container) {
+		for err == nil && pid != first && container != "" && isHook(ctx, pid, container) {
 			if err = runtime.KillExec(pid); err == nil {
 				err = sleep.For(ctx, 10*time.Millisecond)
 			}
@@ -57,18 +57,42 @@ func mountNamespace(pid int) string {
 
 // isHook reports whether a process of a container has hookEnv, and was started from outside: it leads a session, and its
 // parent is not in the container.
-func isHook(pid int, container string) bool {
-	if mountNamespace(pid) != container {
-		return false
+func isHook(ctx context.Context, pid int, container string) bool {
+	for mountNamespace(pid) == container {
+		stat := procStat(pid)
+		if stat(statSession) != pid || mountNamespace(stat(statParent)) == container {
+			return false
+		}
+		// During execve(2) the environment is missing or cut off. The new program has an address only after that.
+		env, _ := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid)) // it may have ended
+		if slices.Contains(strings.Split(string(env), "\x00"), hookEnv) {
+			return true
+		}
+		if complete := stat(statStartCode) != 0 && len(env) == stat(statEnvEnd)-stat(statEnvStart); complete || sleep.For(ctx, time.Millisecond) != nil {
+			break
+		}
 	}
-	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))            // it may have ended
-	f := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) // state, parent, group, session; see proc_pid_stat(5)
-	if len(f) < 4 || f[3] != strconv.Itoa(pid) {
-		return false
+	return false
+}
+
+// Numbers of fields in proc_pid_stat(5).
+const (
+	statState     = 3
+	statParent    = 4
+	statSession   = 6
+	statStartCode = 26
+	statEnvStart  = 50
+	statEnvEnd    = 51
+)
+
+// procStat returns the fields of a process at this moment, by their numbers. All are 0 if it has ended.
+func procStat(pid int) func(field int) int {
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	fields := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:])) // the name before may have spaces
+	return func(field int) (n int) {
+		if i := field - statState; i < len(fields) {
+			n, _ = strconv.Atoi(fields[i])
+		}
+		return n
 	}
-	if parent, _ := strconv.Atoi(f[1]); mountNamespace(parent) == container {
-		return false
-	}
-	env, _ := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
-	return slices.Contains(strings.Split(string(env), "\x00"), hookEnv)
 }

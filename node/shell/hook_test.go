@@ -3,6 +3,7 @@ package shell
 import (
 	"bufio"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -40,15 +41,20 @@ func TestOnlyUnfinishedHooksAreKilled(t *testing.T) {
 	others := map[string]int{
 		"the first process":          first,
 		"a command of a user":        in("A=1", stays),
+		"one without an environment": in("A=1", "echo $$; exec env -i sleep 60"),
 		"the holder of a lock":       in(hookEnv, "sleep 60 & echo $!"),
 		"the hook of another app":    start(hookEnv, "unshare", "--mount", "sh", "-c", stays),
 		"a process of the node":      start(hookEnv, "sh", "-c", stays),
 		"a daemon that an app keeps": in("A=1", hookEnv+" setsid sh -c '"+stays+"' & wait"),
 	}
-	hook := in(hookEnv, stays)
-	killHooks(t.Context(), first)
-	if mountNamespace(hook) != "" {
-		t.Error("the hook still runs")
+	// A process has no environment in /proc for a part of each execve(2).
+	const executesItself = `echo $$; again='exec sh -c "$0" "$0"'; exec sh -c "$again" "$again"`
+	for _, script := range append(slices.Repeat([]string{executesItself}, 30), stays) {
+		hook := in(hookEnv, script)
+		killHooks(t.Context(), first)
+		if mountNamespace(hook) != "" {
+			t.Fatal("the hook still runs:", script)
+		}
 	}
 	for what, pid := range others {
 		if mountNamespace(pid) == "" {
