@@ -58,5 +58,6 @@ func newTaskService(ic *plugin.InitContext) (any, error) {
 		return nil, err
 	}
 	dir := filepath.Join(filepath.Dir(ic.Properties[plugins.PropertyTTRPCAddress]), exitsDir)
-	return task.NewTaskService(ic.Context, recorder{pub.(shim.Publisher), dir}, down.(shutdown.Service))
+	r := &recorder{Publisher: pub.(shim.Publisher), Service: down.(shutdown.Service), dir: dir}
+	return task.NewTaskService(ic.Context, r, r)
 }

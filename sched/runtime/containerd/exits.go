@@ -8,11 +8,13 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
 
 	apievents "github.com/containerd/containerd/api/events"
 	"github.com/containerd/containerd/v2/core/events"
 	"github.com/containerd/containerd/v2/pkg/shim"
+	"github.com/containerd/containerd/v2/pkg/shutdown"
 
 	"appliance/sched/runtime"
 )
@@ -25,18 +27,36 @@ const exitsDir = "exits"
 // because containerd has no record of containers that ended while it was down.
 type recorder struct {
 	shim.Publisher
+	shutdown.Service
 	dir string
+
+	mu    sync.Mutex // held while an exit is written
+	ended bool
 }
 
 // Publish runs in the shim, whose working directory is the bundle.
-func (r recorder) Publish(ctx context.Context, topic string, event events.Event) error {
+func (r *recorder) Publish(ctx context.Context, topic string, event events.Event) error {
 	if e, ok := event.(*apievents.TaskExit); ok && e.ID == e.ContainerID {
 		exit := runtime.Exit{Known: true, Code: int(e.ExitStatus), At: e.ExitedAt.AsTime(), OOM: oomKilled(bundleCgroup("."))}
-		// There is nobody to report an error to; the server usually gets the
-		// event anyway.
-		_ = writeExit(r.dir, e.ContainerID, exit)
+		r.mu.Lock()
+		if !r.ended {
+			// There is nobody to report an error to; the server usually gets the
+			// event anyway.
+			_ = writeExit(r.dir, e.ContainerID, byShim, exit)
+		}
+		r.mu.Unlock()
 	}
 	return r.Publisher.Publish(ctx, topic, event)
+}
+
+// Shutdown is called when the task has been deleted, before the server gets its
+// answer. Events may still be queued then. Nothing is written afterwards: it
+// would outlast the container, or count for the next one of that name.
+func (r *recorder) Shutdown() {
+	r.mu.Lock()
+	r.ended = true
+	r.mu.Unlock()
+	r.Service.Shutdown()
 }
 
 // bundleCgroup reads the container's cgroup path from its bundle.
@@ -58,24 +78,29 @@ func bundleCgroup(bundle string) string {
 
 func exitPath(dir, id string) string { return filepath.Join(dir, id+".json") }
 
+// The writers of exits. Each has a temporary file of its own, which stays if it
+// is killed.
+const (
+	byShim   = "shim"
+	byDriver = "driver"
+)
+
+func tempPath(dir, id, writer string) string { return filepath.Join(dir, id+"."+writer) }
+
 // writeExit keeps the first record of an exit: if both the shim and the driver
 // write one, the first is more precise.
-func writeExit(dir, id string, exit runtime.Exit) error {
+func writeExit(dir, id, writer string, exit runtime.Exit) error {
+	if _, ok := readExit(dir, id); ok { // a temporary file that has stayed may be a link to it
+		return nil
+	}
 	b, err := json.Marshal(exit)
 	if err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(dir, "."+id+".*")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name())
-	_, err = f.Write(b)
-	if cerr := f.Close(); err == nil {
-		err = cerr
-	}
-	if err == nil {
-		err = os.Link(f.Name(), exitPath(dir, id))
+	temp := tempPath(dir, id, writer)
+	defer os.Remove(temp)
+	if err = os.WriteFile(temp, b, 0o600); err == nil {
+		err = os.Link(temp, exitPath(dir, id))
 	}
 	if errors.Is(err, fs.ErrExist) {
 		return nil
@@ -120,7 +145,8 @@ func startedAt(dir, id string) time.Time {
 }
 
 func forgetExit(dir, id string) error {
-	return errors.Join(removeFile(exitPath(dir, id)), removeFile(startedPath(dir, id)))
+	return errors.Join(removeFile(exitPath(dir, id)), removeFile(startedPath(dir, id)),
+		removeFile(tempPath(dir, id, byShim)), removeFile(tempPath(dir, id, byDriver)))
 }
 
 func removeFile(path string) error {

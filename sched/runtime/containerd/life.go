@@ -165,7 +165,7 @@ func (r *Runtime) reap(ctx context.Context, id string) (runtime.Exit, error) {
 	if !st.Exit.Known {
 		return st.Exit, r.settle(ctx, id)
 	}
-	if err := writeExit(r.cfg.exits(), id, st.Exit); err != nil {
+	if err := writeExit(r.cfg.exits(), id, byDriver, st.Exit); err != nil {
 		return st.Exit, runtime.Fail(nil, err, "record exit of container %s", id)
 	}
 	if task, err := r.task(ctx, id); err == nil {
