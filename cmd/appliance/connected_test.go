@@ -102,7 +102,7 @@ func TestEverythingIsConnected(t *testing.T) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(declared)) {
-		use := used[name] || inside[name] && !commands[name]
+		use := used[name] || inside[name] && !commands[name] || commands[name] && used["New"+name]
 		if _, listed := known[name]; !use && !listed {
 			t.Errorf("%s: only tests use %s: use it or remove it", declared[name], name)
 		} else if use && listed {

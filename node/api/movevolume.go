@@ -62,7 +62,9 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	res, err := command.Do(ctx, s.Proposer, &command.MoveVolume{Name: name, Epoch: v.Epoch, Primary: v.Primary, InSync: v.InSync, Members: v.Members, Next: to})
+	c := command.NewMoveVolume(snap, v)
+	c.Next = to
+	res, err := command.Do(ctx, s.Proposer, c)
 	if err != nil {
 		return nil, err
 	}
@@ -116,10 +118,13 @@ func (s *Server) forceMove(ctx context.Context, v *model.Volume, to, name string
 	if err := s.Volumes.HasCopy(ctx, v, to); err != nil {
 		return model.Errorf(model.CodeConflict, "volume %s cannot move to %s", v.Name, name).Because("no copy of it can be used there: %v", err).Try("name another master")
 	}
-	batch, err := command.NewBatch(
-		&command.MoveVolume{Name: v.Name, Epoch: v.Epoch, Primary: v.Primary, InSync: []string{v.Primary, to}, Members: v.Members},
-		&command.MoveVolume{Name: v.Name, Epoch: v.Epoch + 1, Primary: to, InSync: []string{to}, Members: slices.Compact(slices.Sorted(slices.Values(append([]string{to}, v.Members...)))),
-			Why: "the loss of writes was accepted", At: time.Now().UTC()})
+	admit := command.NewMoveVolume(s.Store.Snapshot(), v)
+	admit.InSync, admit.Next = []string{v.Primary, to}, ""
+	move := *admit
+	move.Epoch++
+	move.Primary, move.InSync, move.Members = to, []string{to}, slices.Compact(slices.Sorted(slices.Values(append([]string{to}, v.Members...))))
+	move.Why, move.At = "the loss of writes was accepted", time.Now().UTC()
+	batch, err := command.NewBatch(admit, &move)
 	if err != nil {
 		return err
 	}

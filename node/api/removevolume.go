@@ -43,11 +43,12 @@ func (s *Server) removeVolume(w http.ResponseWriter, r *http.Request) error {
 	name := r.PathValue("name")
 	s.awaitStopped(r.Context(), name)
 	snap := s.Store.Snapshot()
-	c := &command.DeleteVolume{Name: name, At: time.Now().UTC()}
-	switch {
-	case state.Volumes.Get(snap, name) == nil:
+	vol := state.Volumes.Get(snap, name)
+	if vol == nil {
 		return model.UnknownVolume(name)
-	case command.Level(c) > command.ClusterLevel(snap):
+	}
+	c := command.NewDeleteVolume(snap, vol, time.Now().UTC())
+	if command.Level(c) > command.ClusterLevel(snap) {
 		return model.Errorf(model.CodeConflict, "volume %s cannot be removed now", name).
 			Because("an upgrade is in progress, and masters of the older version would keep its data").Try("finish the upgrade first; see what is missing: appliance upgrade")
 	}

@@ -206,7 +206,7 @@ func (r *reader) discard(ctx context.Context, v model.Volume) error {
 	defer cancel()
 	_ = r.Sync(ctx) // else a row may stay, whose volume the doctor reports as gone
 	if row := state.Volumes.Get(r.Store.Snapshot(), v.Name); row != nil && row.Identity() == v.Identity() {
-		_, err := command.Do(ctx, r.Proposer, &command.DeleteVolume{Name: v.Name, At: time.Now().UTC()}) // its master deletes the data
+		_, err := command.Do(ctx, r.Proposer, command.NewDeleteVolume(r.Store.Snapshot(), row, time.Now().UTC())) // its master deletes the data
 		return err
 	}
 	return r.Volumes.Discard(v)

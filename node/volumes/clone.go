@@ -62,7 +62,7 @@ func (v *Service) Import(ctx context.Context, of *model.Volume, at time.Time, in
 		return name, taken(name).Try("use that one, or delete it first: appliance volumes rm %s", name)
 	}
 	made, err := v.Restore(ctx, name, in)
-	return name, v.finish(ctx, made, err, of, false)
+	return name, v.finish(ctx, made, err, of, nil)
 }
 
 // snapshotTime is the layout of the end of a snapshot's name.
@@ -115,14 +115,14 @@ func (v *Service) clone(ctx context.Context, from, to string, replace bool, sett
 		err = model.Errorf(model.CodeConflict, "volume %s was not restored", to).Because("another command has deleted or restored it meanwhile").
 			Try("see what it has now: appliance volumes ls %s", to)
 	}
-	return v.finish(ctx, made, err, like, replace)
+	return v.finish(ctx, made, err, like, old)
 }
 
-// finish installs what Restore has made with the settings of like, or deletes it after an error.
-func (v *Service) finish(ctx context.Context, made model.Volume, err error, like *model.Volume, replace bool) error {
+// finish installs what Restore has made with the settings of like, or deletes it after an error. For old see install.
+func (v *Service) finish(ctx context.Context, made model.Volume, err error, like, old *model.Volume) error {
 	unsure := false
 	if err == nil {
-		unsure, err = v.install(ctx, made.WithSettings(like), replace)
+		unsure, err = v.install(ctx, made.WithSettings(like), old)
 	}
 	if unsure {
 		v.DiscardLater(made)
@@ -153,12 +153,12 @@ func (v *Service) duplicate(ctx context.Context, source *model.Volume, to string
 	return made, failed.Because("%v", err).Try("run the command again: a copy ends when its volume gets another master. If this machine cannot reach that one, run it on another master; see: appliance doctor")
 }
 
-// install adds a new volume to the state, in place of an old one with its name if replace is true. After an
+// install adds a new volume to the state, in place of old unless that is nil. After an
 // error, unsure means that the state may have it nevertheless, so that its data must stay.
-func (v *Service) install(ctx context.Context, made model.Volume, replace bool) (unsure bool, err error) {
+func (v *Service) install(ctx context.Context, made model.Volume, old *model.Volume) (unsure bool, err error) {
 	var all []command.Command
-	if replace {
-		all = append(all, &command.DeleteVolume{Name: made.Name, At: time.Now().UTC()})
+	if old != nil {
+		all = append(all, command.NewDeleteVolume(v.Store.Snapshot(), old, time.Now().UTC()))
 	}
 	batch, err := command.NewBatch(append(all, &command.PutVolume{Volume: made})...)
 	if err != nil {

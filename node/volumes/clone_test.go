@@ -157,6 +157,19 @@ func TestRestoreSparesTheNextVolumeOfItsName(t *testing.T) {
 	}
 }
 
+func TestEntryOfARestoreSparesTheNextVolumeOfItsName(t *testing.T) {
+	c, v := singleMaster(t)
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "to", ID: "old"}})
+	v.Proposer = proposeFunc(func(ctx context.Context, cmd command.Command) (command.Result, error) {
+		c.Must(&command.DeleteVolume{Name: "to"}, &command.PutVolume{Volume: model.Volume{Name: "to", ID: "next"}})
+		return c.Propose(ctx, cmd)
+	})
+	err := v.Clone(t.Context(), "data", "to", true)
+	if to := state.Volumes.Get(c.Store.Snapshot(), "to"); model.CodeOf(err) != model.CodeConflict || to.ID != "next" || len(v.server.Volumes()) != 1 {
+		t.Errorf("%v; the state has %s, the master %v", err, to.Identity(), v.server.Volumes())
+	}
+}
+
 func TestUnwantedPartOfACopyIsDeleted(t *testing.T) {
 	c, v := singleMaster(t)
 	for name, members := range map[string][]string{"wanted": {"a", "b", "id-mm1"}, "unwanted": {"a", "b"}, "unlisted": nil} {

@@ -105,7 +105,9 @@ func (v *Service) assign(ctx context.Context, snap *state.Snapshot) error {
 			all.Go(func() error { return v.replace(ctx, vol, "its master does not answer, is cut off, or its disk fails") })
 		} else if want := v.members(masters, load, vol); !slices.Equal(want, vol.Members) {
 			all.Go(func() error {
-				return v.move(ctx, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: vol.Primary, InSync: vol.InSync, Members: want, Next: vol.Next})
+				c := command.NewMoveVolume(snap, vol)
+				c.Members = want
+				return v.move(ctx, c)
 			})
 		}
 	}
@@ -181,8 +183,9 @@ func (v *Service) replace(ctx context.Context, vol *model.Volume, why string) er
 	if best == nil {
 		return nil
 	}
-	to := best[max(0, slices.Index(best, vol.Next))]
-	return v.move(ctx, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: to, InSync: best, Members: vol.Members, Why: why})
+	c := command.NewMoveVolume(v.Store.Snapshot(), vol)
+	c.Primary, c.InSync, c.Next, c.Why = best[max(0, slices.Index(best, vol.Next))], best, "", why
+	return v.move(ctx, c)
 }
 
 // move stores a change of a volume. A conflict is no error: somebody else was faster.
@@ -322,8 +325,9 @@ func (v *Service) record(ctx context.Context, identity string, inSync []string) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
-	_, err := command.Do(ctx, v.Proposer, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: vol.Primary,
-		InSync: append([]string{vol.Primary}, inSync...), Members: vol.Members, Next: vol.Next})
+	c := command.NewMoveVolume(v.Store.Snapshot(), vol)
+	c.InSync = append([]string{vol.Primary}, inSync...)
+	_, err := command.Do(ctx, v.Proposer, c)
 	if err != nil {
 		v.sync(ctx) // another change may have been faster
 	}

@@ -36,8 +36,9 @@ func (v *Service) watchPlaces(ctx context.Context) {
 			if to == "" || !v.sync(ctx) { // each refused proposal of an outdated master would be an entry of the log
 				continue
 			}
-			err := v.move(ctx, &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: vol.Primary, InSync: vol.InSync, Members: vol.Members, Next: to})
-			if err != nil {
+			c := command.NewMoveVolume(v.Store.Snapshot(), vol)
+			c.Next = to
+			if err := v.move(ctx, c); err != nil {
 				v.Log.Warn("cannot move a volume to a better master", "volume", vol.Identity(), "err", err)
 			}
 		}

@@ -133,9 +133,9 @@ func (w *worker) claim(ctx context.Context, vol *model.Volume, stay bool) error 
 	if w.claimed || len(vol.Members) < 2 && len(vol.InSync) < 2 {
 		return nil
 	}
-	c := &command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: vol.Primary, InSync: vol.InSync, Members: vol.Members}
-	if !stay {
-		c.Next = vol.Next
+	c := command.NewMoveVolume(w.v.Store.Snapshot(), vol)
+	if stay {
+		c.Next = ""
 	}
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
@@ -247,7 +247,9 @@ func (v *Service) hand(ctx context.Context, vol *model.Volume, why string, candi
 			unfit = fmt.Errorf("%w: node %s: %w", errUnfit, to, cmp.Or(err, errors.New("it lacks changes")))
 			continue
 		}
-		return v.move(ctx, &command.MoveVolume{Name: now.Name, Epoch: now.Epoch, Primary: to, InSync: others(now.InSync, v.Node.ID), Members: now.Members, Why: why, Handed: true})
+		c := command.NewMoveVolume(v.Store.Snapshot(), now)
+		c.Primary, c.InSync, c.Next, c.Why, c.Handed = to, others(now.InSync, v.Node.ID), "", why, true
+		return v.move(ctx, c)
 	}
 	return unfit
 }

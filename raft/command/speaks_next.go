@@ -8,7 +8,7 @@ import (
 )
 
 // Speaks is that of the next version, to which tests upgrade.
-const Speaks = 10
+const Speaks = 11
 
 var future = []Command{(*PutFuture)(nil)}
 

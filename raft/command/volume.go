@@ -59,7 +59,7 @@ func limitVolumes(tx *state.Tx, index uint64, t *model.Task) {
 }
 
 // MoveVolume changes which node serves a volume, or which copies are complete. It
-// is refused if the epoch is no longer the one that the proposer saw, or if the
+// is refused if volume or epoch are no longer those that the proposer saw, or if the
 // new primary is not in sync.
 type MoveVolume struct {
 	Name    string   `json:"name"`
@@ -68,16 +68,45 @@ type MoveVolume struct {
 	InSync  []string `json:"inSync"`
 	Members []string `json:"members"`
 	// Why is for the event that says that another node serves the volume now.
-	Why    string    `json:"why,omitempty" level:"4"`
-	Handed bool      `json:"handed,omitempty" level:"4"` // the present primary has stopped
-	Next   string    `json:"next,omitempty" level:"4"`   // see model.Volume
-	At     time.Time `json:"at,omitzero" level:"4"`
+	Why      string    `json:"why,omitempty" level:"4"`
+	Handed   bool      `json:"handed,omitempty" level:"4"` // the present primary has stopped
+	Next     string    `json:"next,omitempty" level:"4"`   // see model.Volume
+	At       time.Time `json:"at,omitzero" level:"4"`
+	Identity string    `json:"identity,omitempty" level:"10"` // expected; "": any. The epochs of each volume begin at 1.
+}
+
+// NewMoveVolume returns a command that only raises the epoch of v. The caller sets what else shall change.
+func NewMoveVolume(s *state.Snapshot, v *model.Volume) *MoveVolume {
+	return &MoveVolume{Name: v.Name, Identity: expectedIdentity(s, v), Epoch: v.Epoch, Primary: v.Primary, InSync: v.InSync, Members: v.Members, Next: v.Next}
+}
+
+// levelExpectedIdentity is the protocol level from which on a late command spares the next volume of its name.
+const levelExpectedIdentity = 10
+
+func expectedIdentity(s *state.Snapshot, v *model.Volume) string {
+	if ClusterLevel(s) < levelExpectedIdentity {
+		return ""
+	}
+	return v.Identity()
+}
+
+// expectedVolume returns the volume with a name, if it has the identity or that is "".
+func expectedVolume(s *state.Snapshot, name, identity string) (*model.Volume, *model.Error) {
+	v := state.Volumes.Get(s, name)
+	switch {
+	case v == nil:
+		return nil, model.UnknownVolume(name)
+	case identity != "" && v.Identity() != identity:
+		return nil, model.Errorf(model.CodeConflict, "volume %s was not changed", name).Because("another command has deleted or restored it meanwhile").
+			Try("see what it has now: appliance volumes ls %s", name)
+	}
+	return v, nil
 }
 
 func (c *MoveVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
-	old := state.Volumes.Get(&tx.Snapshot, c.Name)
-	if old == nil {
-		return nil, model.UnknownVolume(c.Name)
+	old, err := expectedVolume(&tx.Snapshot, c.Name, c.Identity)
+	if err != nil {
+		return nil, err
 	}
 	if old.Local {
 		return nil, model.Errorf(model.CodeConflict, "volume %s cannot move", c.Name).Because("it is on the disk of one node only")
@@ -145,8 +174,14 @@ func (c *ResizeVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 // its data of the volume, also one that is down now, later; see VolumeFreed. Below
 // protocol level 3 the data is not deleted.
 type DeleteVolume struct {
-	Name string    `json:"name"`
-	At   time.Time `json:"at,omitzero" level:"3"`
+	Name     string    `json:"name"`
+	At       time.Time `json:"at,omitzero" level:"3"`
+	Identity string    `json:"identity,omitempty" level:"10"` // expected; "": any
+}
+
+// NewDeleteVolume returns the command that removes v, and no later volume of its name.
+func NewDeleteVolume(s *state.Snapshot, v *model.Volume, at time.Time) *DeleteVolume {
+	return &DeleteVolume{Name: v.Name, Identity: expectedIdentity(s, v), At: at}
 }
 
 // levelLostLocal is the protocol level from which on a local volume can be removed while tasks wait for its node.
@@ -192,9 +227,9 @@ func (c *DeleteVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	if err := CheckUnmounted(&tx.Snapshot, c.Name); err != nil {
 		return nil, err
 	}
-	old := state.Volumes.Get(&tx.Snapshot, c.Name)
-	if old == nil {
-		return nil, model.UnknownVolume(c.Name)
+	old, err := expectedVolume(&tx.Snapshot, c.Name, c.Identity)
+	if err != nil {
+		return nil, err
 	}
 	state.Volumes.Delete(tx, index, c.Name)
 	if ClusterLevel(&tx.Snapshot) < LevelVolumeIdentity {

@@ -187,3 +187,31 @@ func TestLocalVolumeOfARemovedNodeIsReplaced(t *testing.T) {
 		}
 	}
 }
+
+// Both volumes have the same epoch. The move would call a copy complete that the next one does not have.
+func TestLateCommandsSpareTheNextVolumeOfTheirName(t *testing.T) {
+	for _, level := range []int{levelExpectedIdentity - 1, levelExpectedIdentity} {
+		store, do := ofMasters(t, level)
+		volume := func() *model.Volume { return state.Volumes.Get(store.Snapshot(), "data") }
+		commands := func() []Command {
+			return []Command{NewMoveVolume(store.Snapshot(), volume()), NewDeleteVolume(store.Snapshot(), volume(), noon)}
+		}
+		do(&PutVolume{Volume: model.Volume{Name: "data", ID: "one", Primary: "n1", InSync: []string{"n1", "n2"}}})
+		late := commands()
+		for _, c := range commands() {
+			if res := do(c); res.Err != nil || Level(c) > level {
+				t.Errorf("%T of level %d, in a cluster of level %d: %v", c, Level(c), level, res.Err)
+			}
+		}
+		if level < levelExpectedIdentity {
+			continue
+		}
+		do(&PutVolume{Volume: model.Volume{Name: "data", ID: "two", Primary: "n1", InSync: []string{"n1"}}})
+		next := volume()
+		for _, c := range late {
+			if res := do(c); res.Err == nil || res.Err.Code != model.CodeConflict || volume() != next {
+				t.Errorf("%T: %v; the state has %+v", c, res.Err, volume())
+			}
+		}
+	}
+}
