@@ -30,13 +30,28 @@ type VolumeMoved struct {
 }
 
 const (
-	moveTime = 15 * time.Second       // limits the wait until a volume has moved, or is opened
-	askEvery = 100 * time.Millisecond // whether it is
+	moveTime        = 15 * time.Second       // limits the wait until a volume has moved, or is opened
+	askEvery        = 100 * time.Millisecond // whether it is
+	firstCopiesTime = 5 * time.Second        // within which a new volume that is empty gets its copies
 )
+
+// awaitFirstCopies returns the state when a volume that was just created has its copies, or should have them.
+func (s *Server) awaitFirstCopies(ctx context.Context, name string) *state.Snapshot {
+	ctx, cancel := context.WithTimeout(ctx, firstCopiesTime)
+	defer cancel()
+	for {
+		snap := s.Store.Snapshot()
+		v, masters := state.Volumes.Get(snap, name), slices.Collect(state.Masters(snap))
+		if v == nil || v.Local || time.Since(v.CreatedAt) > firstCopiesTime || len(v.InSync) >= max(len(v.Members), min(2, len(masters))) ||
+			snap.Wait(ctx, state.Volumes.Name) != nil {
+			return snap
+		}
+	}
+}
 
 // moveVolume answers when another master serves the volume.
 func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
-	name, snap := in.Name, s.Store.Snapshot()
+	name, snap := in.Name, s.awaitFirstCopies(ctx, in.Name)
 	v := state.Volumes.Get(snap, name)
 	if v == nil {
 		return nil, model.UnknownVolume(name)

@@ -177,3 +177,34 @@ func TestMoveVolumeStaysReachable(t *testing.T) {
 		})
 	}
 }
+
+// A script creates a volume and moves it at once. Its copies come a moment later, one after the other.
+func TestMoveOfANewVolumeWaitsForItsCopies(t *testing.T) {
+	all := []string{"id-mm1", "id-mm2", "id-mm3"}
+	steps := []command.MoveVolume{
+		{Primary: "id-mm1", InSync: all[:1]},
+		{Primary: "id-mm1", InSync: all[:2]},
+		{Primary: "id-mm1", InSync: all},
+		{Primary: "id-mm3", InSync: all},
+	}
+	for done, want := range map[int]string{len(steps): "node:mm3", 2: "not complete"} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newFixture(t)
+			h.Node("mm2", "192.0.2.2", model.RoleMaster)
+			h.Node("mm3", "192.0.2.3", model.RoleMaster)
+			raiseLevel(h)
+			h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: all[:1], Members: all[:1], CreatedAt: time.Now()}})
+			h.server.Cluster, h.server.Volumes = without{cluster: cluster{h}}, byPrimary{h: h, failed: map[string]string{"id-mm3": ""}}
+			for i, c := range steps[:done] {
+				defer time.AfterFunc(time.Duration(1+i)*100*time.Millisecond, func() {
+					c.Name, c.Members, c.Epoch = "data", all, state.Volumes.Get(h.Store.Snapshot(), "data").Epoch
+					h.Must(&c)
+				}).Stop()
+			}
+			var answer map[string]any
+			if h.call(t, http.MethodPost, "/volumes/move", `{"name": "data", "to": "mm3"}`, &answer); !strings.Contains(fmt.Sprint(answer), want) {
+				t.Errorf("%v, want %q", answer, want)
+			}
+		})
+	}
+}
