@@ -3,16 +3,17 @@ package cli
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/url"
+	"slices"
 	"sync"
 
 	"appliance/node/api"
 	"appliance/raft/model"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sync/errgroup"
 )
 
 // logFlags are the flags of the logs verb.
@@ -149,42 +150,58 @@ func (a *app) appLogs(ctx context.Context, c *Client, id string, f logFlags) err
 	return a.taskLogs(ctx, c, ids, f)
 }
 
-// taskLogs shows the output of tasks line by line. Each line names its task if there are several.
+// taskLogs shows the output of tasks line by line. Each line names its task if there are several. An error is printed at once,
+// and does not end the output of the others.
 func (a *app) taskLogs(ctx context.Context, c *Client, tasks []string, f logFlags) error {
-	group := new(errgroup.Group) // a node that is away must not hide the output of the others
-	if f.follow {
-		group, ctx = errgroup.WithContext(ctx) // its error would never be shown
-	}
-	var out sync.Mutex
-	for _, id := range tasks {
+	var (
+		readers sync.WaitGroup
+		out     sync.Mutex
+		failed  = map[string]bool{} // the errors that were printed; guarded by out
+	)
+	show := func(id, stream string) error {
+		body, err := c.Stream(ctx, f.path(id, stream))
+		if err != nil {
+			return err
+		}
+		defer body.Close()
 		prefix := ""
 		if len(tasks) > 1 {
 			prefix = id + " "
 		}
-		show := func(stream string) error {
-			body, err := c.Stream(ctx, f.path(id, stream))
-			if err != nil {
-				return err
-			}
-			defer body.Close()
-			return prefixLines(a.out, &out, prefix, body)
-		}
-		if f.follow {
-			for _, stream := range f.streams() {
-				group.Go(func() error { return show(stream) })
-			}
-			continue
-		}
-		group.Go(func() error {
-			for _, stream := range f.streams() {
-				if err := show(stream); err != nil {
-					return err
-				}
-			}
-			return nil
-		})
+		return prefixLines(a.out, &out, prefix, body)
 	}
-	return group.Wait()
+	together := len(f.streams()) // one after the other, unless they do not end
+	if f.follow {
+		together = 1
+	}
+	for _, id := range tasks {
+		for streams := range slices.Chunk(f.streams(), together) {
+			readers.Go(func() {
+				var err error
+				for i := 0; i < len(streams) && err == nil; i++ {
+					err = show(id, streams[i])
+				}
+				out.Lock()
+				defer out.Unlock()
+				if err != nil && ctx.Err() == nil && !failed[headline(err)] {
+					failed[headline(err)] = true
+					a.printError(err)
+				}
+			})
+		}
+	}
+	if readers.Wait(); len(failed) > 0 {
+		return &exitError{code: exitFailed}
+	}
+	return ctx.Err()
+}
+
+// headline returns what has happened, without the details that differ between requests.
+func headline(err error) string {
+	if e, ok := errors.AsType[*model.Error](err); ok {
+		return e.What
+	}
+	return err.Error()
 }
 
 // maxLogLine is the number of bytes after which a line is broken.

@@ -206,7 +206,7 @@ func (s *Server) volumeFiles(w http.ResponseWriter, r *http.Request) error {
 	if vol == nil {
 		return model.UnknownVolume(name)
 	}
-	what := map[shell.Action]string{shell.ActionList: "", shell.ActionPack: "files are copied out of it", shell.ActionUnpack: "files are copied into it"}
+	what := map[shell.Action]string{shell.ActionList: "", shell.ActionPack: "a copy of files out of it was requested", shell.ActionUnpack: "a copy of files into it was requested"}
 	text, ok := what[do]
 	if !ok {
 		return model.Errorf(model.CodeInvalid, "%q is no action on files", do)

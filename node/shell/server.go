@@ -103,8 +103,7 @@ func Post(ctx context.Context, client *http.Client, node *model.Node, path strin
 	}
 	resp, err := client.Do(req)
 	if err != nil {
-		return nil, model.Errorf(model.CodeUnavailable, "node %s does not answer", node.Name).Because("%v", err).
-			Try("see whether it is down: appliance doctor; if only its link to this machine is, run the command on another one")
+		return nil, model.SilentNode(node.Name, err)
 	}
 	if resp.StatusCode != http.StatusOK {
 		defer resp.Body.Close()

@@ -289,8 +289,8 @@ func (f *frames) writeSizes(sizes <-chan runtime.WindowSize) {
 
 // lost is the error for an answer that ends before its last frame.
 func lost(why error) error {
-	return model.Errorf(model.CodeUnavailable, "the connection to the command was lost").Because("%v", why).
-		Try("see whether its node, and its instance if it has one, still run: appliance nodes, appliance ps")
+	return model.Errorf(model.CodeUnavailable, "the connection to the node was lost before it had finished").Because("%v", why).
+		Try("see whether it still runs and can be reached: appliance doctor. What it has done so far is not undone")
 }
 
 // receiveOutput forwards the output from the response's body and returns the exit code of the command.

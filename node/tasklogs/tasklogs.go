@@ -49,15 +49,16 @@ func (r *Reader) Logs(ctx context.Context, t *model.Task, stream string, follow 
 	}
 	resp, err := r.Client.Do(req)
 	if err != nil {
-		return model.Errorf(model.CodeUnavailable, "node %s does not answer", node.Name).Because("%v", err).
-			Try("see whether it is down: appliance doctor; if only its link to this machine is, run the command on another one")
+		return model.SilentNode(node.Name, err)
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
 		why, _ := io.ReadAll(io.LimitReader(resp.Body, 4<<10))
 		return model.Errorf(model.CodeNotFound, "node %s has no output of task %s", node.Name, t.ID).Because("%s", why)
 	}
-	_, err = io.Copy(w, resp.Body)
+	if _, err = io.Copy(w, resp.Body); err != nil && ctx.Err() == nil {
+		return model.SilentNode(node.Name, err)
+	}
 	return err
 }
 

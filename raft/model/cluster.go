@@ -235,3 +235,9 @@ type Lease struct {
 	Epoch   uint64    `json:"epoch"`  // grows with every change of holder
 	Expires time.Time `json:"expires"`
 }
+
+// SilentNode is the error for a user's command that could not reach the node with that name.
+func SilentNode(name string, why error) *Error {
+	return Errorf(CodeUnavailable, "node %s does not answer", name).Because("%v", why).
+		Try("see whether it is down: appliance doctor; if only its link to this machine is, run the command on another one")
+}
