@@ -106,6 +106,7 @@ func TestPasswordIsCheckedOnceForAll(t *testing.T) {
 	}
 	in.rules(t, model.Route{BasicAuth: []string{"me:" + string(hash)}}, b)
 	var page sync.WaitGroup
+	began := time.Now()
 	for range 60 {
 		page.Go(func() {
 			r := in.request(t, "GET", "/", nil)
@@ -116,8 +117,9 @@ func TestPasswordIsCheckedOnceForAll(t *testing.T) {
 		})
 	}
 	page.Wait()
-	if app := in.Counts().Services["svc"].Total().Latency.Quantile(0.5); app > 100*time.Millisecond {
-		t.Errorf("the app seems to need %v", app)
+	took := time.Since(began) // nearly all for the check, which every request awaits
+	if app := in.Counts().Services["svc"].Total().Latency.Quantile(0.5); app > took/3 {
+		t.Errorf("the app seems to need %v of %v", app, took)
 	}
 }
 
