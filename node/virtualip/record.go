@@ -62,5 +62,5 @@ func (c *Candidate) reportRival(rivaled bool) {
 	if c.rivaled.Store(rivaled); rivaled {
 		why = "another master holds the address, too, and this one gets none of its adverts: visitors reach the one or the other"
 	}
-	c.Report("VRRP", why, "have the firewalls admit IP protocol 112 between the masters; where there is no multicast, as in clouds, install "+hookFile)
+	c.Report("VRRP", why, "repair broken links between the masters, if appliance net shows any; else have the firewalls admit IP protocol 112 between them; where there is no multicast, as in clouds, install "+hookFile)
 }
