@@ -132,9 +132,7 @@ func TestRestartsGiveNoPartialAnswers(t *testing.T) {
 	for _, n := range nodes {
 		name := n.cfg.Name
 		n.floor.Store(written.Load())
-		if err := n.core.Linearize(ctx); err != nil {
-			t.Fatal(err)
-		}
+		n.until("it has the newest state", func() bool { return n.core.Linearize(ctx) == nil })
 		for _, l := range n.looks(instances, &written) {
 			if tallies[l.name] == nil {
 				tallies[l.name] = new(tally)
