@@ -84,15 +84,17 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 		return nil, err
 	}
 	_ = s.Store.WaitIndex(ctx, res.Index) // if this times out, so does the next wait
-	for from := v.Primary; ; {
+	for from, identity := v.Primary, v.Identity(); ; {
 		snap = s.Store.Snapshot()
 		v = state.Volumes.Get(snap, name)
 		switch {
-		case v != nil && v.Primary == to:
+		case v == nil || v.Identity() != identity:
+			return nil, model.Errorf(model.CodeConflict, "volume %s did not move", name).Because("another command has deleted or restored it meanwhile").Try("list the volumes: appliance volumes")
+		case v.Primary == to:
 			return s.awaitServed(ctx, name, to)
-		case v != nil && v.Primary != from:
+		case v.Primary != from:
 			return nil, model.Errorf(model.CodeConflict, "volume %s has moved to %s instead", name, nodeName(snap, v.Primary)).Because("another move was faster, or its master has failed").Try("see why: appliance events")
-		case v == nil || v.Next != to:
+		case v.Next != to:
 			return nil, model.Errorf(model.CodeConflict, "volume %s did not move", name).Because("%s does not answer, its disk fails, or its copy is not complete any more", nodeName(snap, to)).Try("see which: appliance doctor")
 		}
 		if snap.Wait(ctx, state.Volumes.Name) != nil {

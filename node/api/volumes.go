@@ -19,7 +19,7 @@ import (
 
 // Volumes makes volumes.
 type Volumes interface {
-	// Create makes an empty one with the settings of v, unless it exists.
+	// Create makes an empty one with the settings of v. It fails if the name is taken.
 	Create(ctx context.Context, v model.Volume) error
 	// Clone makes the volume to from what from has at one moment. Only masters can.
 	Clone(ctx context.Context, from, to string, replace bool) error

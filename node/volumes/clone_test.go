@@ -208,3 +208,20 @@ func TestRestoreThatCrashedLeavesNoVolume(t *testing.T) {
 		}
 	}
 }
+
+// Another master creates the volume after this one has looked at its state.
+func TestCreateSaysThatItsSettingsWereNotUsed(t *testing.T) {
+	c, v := singleMaster(t)
+	v.Leader, v.Holder = func() string { return "" }, func() string { return "" }
+	v.Alive = func(string) bool { return true }
+	if err := v.Create(t.Context(), model.Volume{Name: "free"}); err != nil {
+		t.Fatal(err)
+	}
+	v.Proposer = proposeFunc(func(ctx context.Context, cmd command.Command) (command.Result, error) {
+		c.Must(&command.PutVolume{Volume: model.Volume{Name: "taken", ID: "first"}})
+		return c.Propose(ctx, cmd)
+	})
+	if err := v.Create(t.Context(), model.Volume{Name: "taken", UID: 2}); model.CodeOf(err) != model.CodeConflict {
+		t.Error(err)
+	}
+}

@@ -389,7 +389,8 @@ func (v *Service) Ensure(ctx context.Context, name, env string) error {
 	if command.ClusterLevel(snap) >= command.LevelVolumeCopies { // owners came with copies
 		vol.UID, vol.GID = firstOwner(snap, name)
 	}
-	return v.Create(ctx, vol)
+	_, err := v.create(ctx, vol)
+	return err
 }
 
 // firstOwner returns the owner of a new volume: the user of a task that will write to it, if that is a number, else
@@ -406,17 +407,32 @@ func firstOwner(snap *state.Snapshot, volume string) (uid, gid uint32) {
 	return 0, 0
 }
 
-// Create creates a volume with these settings, and chooses its place. If it
-// exists already, nothing changes.
+// Create creates a volume with these settings, and chooses its place. If one has
+// its name, nothing changes, and the error has CodeConflict.
 func (v *Service) Create(ctx context.Context, vol model.Volume) error {
+	made, err := v.create(ctx, vol)
+	if err == nil && !made {
+		return taken(vol.Name)
+	}
+	return err
+}
+
+// create is Create, but only returns false if the name is taken.
+func (v *Service) create(ctx context.Context, vol model.Volume) (made bool, err error) {
 	snap := v.Store.Snapshot()
 	masters := v.candidates(snap)
 	if len(masters) == 0 {
-		return model.Errorf(model.CodeUnplaceable, "no master is available to serve volume %s", vol.Name)
+		return false, model.Errorf(model.CodeUnplaceable, "no master is available to serve volume %s", vol.Name)
 	}
 	vol.Primary = v.FirstWithSpace(ctx, masters) // if that cannot create it, there is no copy to take over
-	_, err := command.Do(ctx, v.Proposer, &command.PutVolume{Volume: begin(snap, vol)})
-	return err
+	vol = begin(snap, vol)
+	res, err := command.Do(ctx, v.Proposer, &command.PutVolume{Volume: vol})
+	if err != nil {
+		return false, err
+	}
+	var row model.Volume
+	err = res.Decode(&row)
+	return row.ID == vol.ID, err
 }
 
 // begin returns the row of a new volume, which only its primary has.
