@@ -222,7 +222,7 @@ func (n *Node) openRegistry(context.Context) error {
 	}}
 	c := peer.Config{Store: store, Masters: n.blobMasters, Client: n.dialer.BulkClient(), Log: n.log}
 	if n.cfg.Role == model.RoleMaster {
-		c.Wanted = index.Wanted
+		c.Wanted, c.Report = index.Wanted, n.reportImages
 	}
 	n.blobs = peer.New(c)
 	n.registry = registry.New(registry.Config{Blobs: n.blobs, Uploads: store, Index: index, Authorize: n.access.Registry, Log: n.log})
@@ -251,6 +251,15 @@ func (n *Node) openRegistry(context.Context) error {
 	return nil
 }
 
+// reportImages has the doctor say why this master lacks parts of images.
+func (n *Node) reportImages(err error) {
+	why := ""
+	if err != nil {
+		why = err.Error()
+	}
+	n.watchdogs.Down("copying of images", why, "start masters that are down, and free disk space; if no master has the files, push the images again")
+}
+
 func (n *Node) blobMasters() []peer.Master {
 	var out []peer.Master
 	for _, addr := range n.members.Masters() {
@@ -259,10 +268,16 @@ func (n *Node) blobMasters() []peer.Master {
 	return out
 }
 
+// cannotServe implements volumes.Config.Lost. A master that has left still answers, until it deletes its data.
+func (n *Node) cannotServe(node string) bool {
+	row := state.Nodes.Get(n.store.Snapshot(), node)
+	return row != nil && row.Status == model.NodeLeft || !n.members.Answers(node) || n.checkup.Outdated(node) != ""
+}
+
 // openVolumes serves volumes to other nodes, and mounts those that this node's tasks use.
 func (n *Node) openVolumes(context.Context) (err error) {
 	n.volumes, err = volumes.Open(volumes.Config{Node: n.cfg, Store: n.store, Proposer: n.proposer, Dialer: n.dialer,
-		Alive: n.members.Alive, Lost: func(node string) bool { return !n.members.Answers(node) || n.checkup.Outdated(node) != "" },
+		Alive: n.members.Alive, Lost: n.cannotServe,
 		BadDisk: n.checkup.BadDisk, CutFrom: n.checkup.Cuts.From, Leader: n.core.LeaderID, Holder: func() string { return n.vip.Holder() },
 		Sync: n.core.Linearize, Log: n.log, Generation: n.recovery.Generation.Number})
 	if err != nil {
@@ -426,7 +441,7 @@ func (n *Node) openAPI(context.Context) error {
 		Images: images.Configs{Index: images.Index{Store: n.store}, Blobs: n.blobs}}
 	n.api = &api.Server{Store: n.store, Proposer: admission, Cluster: n.apiCluster(), Secrets: n.trust.Secrets, Registries: n.logins,
 		AccessLog: n.accessLogs.Read, Paused: n.drains.Paused, Metrics: n.writeMetrics, Authorize: n.access.API, CheckVIP: func(address string) error { return virtualip.Check(n.cfg, address) },
-		Volumes: n.volumes, Version: n.version, Upgrade: upgrader{n.levels, n.comparer}, Term: n.term, Log: n.log}
+		Volumes: n.volumes, Blobs: n.blobs, Version: n.version, Upgrade: upgrader{n.levels, n.comparer}, Term: n.term, Log: n.log}
 	if n.orders != nil {
 		n.api.Certificates = n.orders
 	}

@@ -304,7 +304,7 @@ func (a *app) leaveCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "leave",
 		Short: "Remove this machine from the cluster and delete its data",
-		Long:  "Remove this machine from the cluster: its instances move to other nodes and finish\ntheir requests, the service stops, and its copies of images and volumes are\ndeleted. This requires --accept-risk=lose-local-data. Without systemd, stop the\nservice first.\n\nIf the service runs and the cluster has other masters, it refuses if only this machine\nhas the latest data of a volume, unless you write --accept-risk=lose-volumes instead.",
+		Long:  "Remove this machine from the cluster: its instances move to other nodes and finish\ntheir requests, the service stops, and its copies of images and volumes are\ndeleted. This requires --accept-risk=lose-local-data. Without systemd it\ncannot stop the service: do that when it says so, and repeat the command.\n\nIf the service runs and the cluster has other masters, it refuses if only this machine\nhas an image or the latest data of a volume, or if the others would have no majority,\nunless you write --accept-risk=lose-volumes instead.",
 		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if risk != api.RiskLoseLocalData && risk != api.RiskLoseVolumes {
@@ -320,7 +320,10 @@ func (a *app) leaveCmd() *cobra.Command {
 			if err := a.stopService(cmd.Context()); err != nil {
 				return err
 			}
-			if err := a.node.Leave(config.DefaultData, config.DefaultRun); err != nil {
+			if err := a.node.Leave(config.DefaultData, config.DefaultRun); model.CodeOf(err) == model.CodeConflict && !hasSystemd() {
+				return model.Errorf(model.CodePending, "the data of this machine is not deleted yet").Because("its node still runs, and there is no systemd to stop it").
+					Try("stop it with your service manager, and repeat this command")
+			} else if err != nil {
 				return err
 			}
 			return a.leaveSchedule(cmd.Context())
@@ -343,15 +346,22 @@ func (a *app) announceLeave(ctx context.Context, req api.LeaveRequest) error {
 		}
 		if err = c.Post(ctx, "/leave", req, &struct{}{}); err == nil && moved != nil {
 			fmt.Fprintln(a.errOut, "note: the instances of this machine end before their successors start:", moved)
+		} else if keepsNode(err) && moved == nil {
+			fmt.Fprintln(a.errOut, "note: this machine is drained now; to let it run instances again: appliance drain NODE --off")
 		}
 	}
-	if err != nil && strings.Contains(err.Error(), api.RiskLoseVolumes) { // no other refusal keeps a machine from leaving
+	if keepsNode(err) {
 		return err
 	}
 	if err != nil {
-		fmt.Fprintln(a.errOut, "note: the cluster could not be told; it will detect later that this node is gone:", err)
+		fmt.Fprintln(a.errOut, "note: the cluster could not be told; unless it was before, it will detect later that this node is gone:", err)
 	}
 	return nil
+}
+
+// keepsNode reports whether err is a refusal that keeps a machine from leaving; no other error does.
+func keepsNode(err error) bool {
+	return err != nil && strings.Contains(err.Error(), api.RiskLoseVolumes)
 }
 
 // moveTime is how long instances that leave this node may wait for another place.

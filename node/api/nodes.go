@@ -126,6 +126,13 @@ func (s *Server) leave(ctx context.Context, req *LeaveRequest) (any, error) {
 	if req.Drain {
 		return s.drain(ctx, &DrainRequest{Node: s.Cluster.Self(), Drain: true})
 	}
-	_, err := command.Do(ctx, s.Proposer, &command.SetNodeStatus{Node: s.Cluster.Self(), Status: model.NodeLeft, Why: "it left", At: time.Now().UTC()})
-	return struct{}{}, err
+	c := &command.SetNodeStatus{Node: s.Cluster.Self(), Status: model.NodeLeft, Why: "it left", At: time.Now().UTC(), IfSpare: !req.LoseVolumes}
+	if command.Level(c) > command.ClusterLevel(s.Store.Snapshot()) {
+		c.IfSpare = false
+	}
+	if _, err := command.Do(ctx, s.Proposer, c); err != nil {
+		return nil, err
+	}
+	s.awaitVoteEnded(ctx)
+	return struct{}{}, nil
 }

@@ -5,31 +5,42 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
+	"appliance/raft/command"
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 	"appliance/raft/state"
 )
 
 // RiskLoseLocalData accepts the loss of data that only one node has.
 const RiskLoseLocalData = "lose-local-data"
 
-// RiskLoseVolumes is RiskLoseLocalData for a node that leaves with the only complete copy of a volume.
-const RiskLoseVolumes = "lose-volumes"
+// RiskLoseVolumes is RiskLoseLocalData for a node that leaves with the only complete copy of a volume or an image.
+const RiskLoseVolumes = command.RiskLoseVolumes
 
-// mayLeave refuses if the cluster would continue without the data of a volume.
+// mayLeave refuses if the cluster would continue without the data of a volume or an image, or lose its majority.
 func (s *Server) mayLeave(ctx context.Context) error {
 	snap, self := s.Store.Snapshot(), s.Cluster.Self()
-	if !slices.ContainsFunc(slices.Collect(state.Masters(snap)), func(n *model.Node) bool { return n.ID != self }) {
+	if !state.HasOtherMaster(snap, self) {
 		return nil // it ends with its last master
 	}
 	current := sync.OnceValue(func() bool { return s.Cluster.Sync(ctx) == nil }) // after a start, nodes count as alive until they are met
-	only := state.OnlyCopies(snap, self, func(id string) bool { return s.Cluster.Alive(id) && current() })
-	if len(only) == 0 {
+	if err := command.CheckSpare(snap, self, func(id string) bool { return s.Cluster.Alive(id) && current() }); err != nil {
+		return err
+	}
+	if there, rest, ok := s.majorityWithout(self); !ok && current() { // without a leader there is no majority to lose
+		return model.Errorf(model.CodeDenied, "the cluster would stop without this master").Because("%d other masters vote, and %d of them answer, which is no majority", rest, there).
+			Try("start the others, or wait until a new one votes: appliance status; to leave anyway: appliance leave --accept-risk=%s", RiskLoseVolumes)
+	}
+	if s.Blobs == nil {
 		return nil
 	}
-	return model.Errorf(model.CodeDenied, "only this machine has the latest data of volume %s", strings.Join(only, ", ")).
-		Because("it is local, or the other masters are away or still copying it").
-		Try("wait until another master has a complete copy: appliance volumes; or give the data up: appliance leave --accept-risk=%s", RiskLoseVolumes)
+	if err := s.Blobs.CheckSpare(ctx); err != nil {
+		return model.Errorf(model.CodeDenied, "only this machine has some images").Because("the other masters are away or still copying them: %v", err).
+			Try("try again in a moment, and see: appliance doctor; or give them up: appliance leave --accept-risk=%s", RiskLoseVolumes)
+	}
+	return nil
 }
 
 // mayRemove refuses to remove a node that is alive or that the cluster needs.
@@ -44,8 +55,10 @@ func (s *Server) mayRemove(ctx context.Context, n *model.Node, risk string) erro
 		return model.Errorf(model.CodeConflict, "node %s is not down yet", n.Name).Because("it does not answer, but may come back").
 			Try("try again when its status is down, 5 minutes after its service was stopped: appliance nodes")
 	}
-	if err := s.majorityWithout(n); err != nil {
-		return err
+	if there, rest, ok := s.majorityWithout(n.ID); !ok {
+		return model.Errorf(model.CodeConflict, "master %s cannot be removed now", n.Name).
+			Because("only %d of the %d remaining masters answer, which is no majority", there, rest).
+			Try("start the others first; if they are lost for ever, continue with one that is left: appliance recover --plan")
 	}
 	if risk == RiskLoseLocalData {
 		return nil
@@ -54,6 +67,13 @@ func (s *Server) mayRemove(ctx context.Context, n *model.Node, risk string) erro
 		return model.Errorf(model.CodeDenied, "only node %s has the latest data of volume %s", n.Name, strings.Join(only, ", ")).
 			Because("a removed node cannot come back with its data").
 			Try("start it again; or, if it is lost for ever: appliance nodes rm %s --accept-risk=%s", n.Name, RiskLoseLocalData)
+	}
+	if n.Role != model.RoleMaster || s.Blobs == nil {
+		return nil
+	}
+	if err := s.Blobs.CheckAvailable(ctx); err != nil {
+		return model.Errorf(model.CodeDenied, "node %s may have the only copy of some images", n.Name).Because("%v", err).
+			Try("start it again; or, if it is lost for ever, push them again later: appliance nodes rm %s --accept-risk=%s", n.Name, RiskLoseLocalData)
 	}
 	return nil
 }
@@ -75,26 +95,29 @@ func (s *Server) OnlyOn(ctx context.Context, node string) []string {
 	return only
 }
 
-// majorityWithout refuses to remove a voter if the others would have no
-// majority.
-func (s *Server) majorityWithout(n *model.Node) error {
+// majorityWithout counts the other voters and those of them that answer. ok is false if the node votes, and they
+// would have no majority.
+func (s *Server) majorityWithout(node string) (there, rest int, ok bool) {
 	votes := s.Cluster.Votes()
-	if !slices.Contains(votes, n.ID) {
-		return nil
-	}
-	rest, there := 0, 0
 	for _, id := range votes {
-		if id == n.ID {
+		if id == node {
 			continue
 		}
 		if rest++; s.Cluster.Alive(id) {
 			there++
 		}
 	}
-	if there > rest/2 {
-		return nil
+	return there, rest, rest == len(votes) || there > rest/2
+}
+
+// voteTime limits the wait of a master that has left for the end of its vote.
+const voteTime = 10 * time.Second
+
+// awaitVoteEnded waits until this node, which has left, may be stopped: the other one of two masters needs it to remove it.
+func (s *Server) awaitVoteEnded(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, voteTime)
+	defer cancel()
+	self := s.Cluster.Self()
+	for state.HasOtherMaster(s.Store.Snapshot(), self) && slices.Contains(s.Cluster.Votes(), self) && sleep.For(ctx, askEvery) == nil {
 	}
-	return model.Errorf(model.CodeConflict, "master %s cannot be removed now", n.Name).
-		Because("only %d of the %d remaining masters answer, which is no majority", there, rest).
-		Try("start the others first; if they are lost for ever, continue with one that is left: appliance recover --plan")
 }

@@ -1,9 +1,14 @@
 package api_test
 
 import (
+	"context"
+	"errors"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"appliance/node/api"
 	"appliance/raft/command"
@@ -11,13 +16,19 @@ import (
 	"appliance/raft/state"
 )
 
-// electorate has three voters; ms2 and the nodes in away do not answer.
+// electorate has three voters, until one leaves; ms2 and the nodes in away do not answer.
 type electorate struct {
 	cluster
 	away string
 }
 
-func (electorate) Votes() []string { return []string{"id-mm1", "id-mm2", "id-mm3"} }
+func (e electorate) Votes() []string {
+	return slices.DeleteFunc([]string{"id-mm1", "id-mm2", "id-mm3"}, func(id string) bool {
+		n := state.Nodes.Get(e.Store.Snapshot(), id)
+		return n != nil && n.Status == model.NodeLeft
+	})
+}
+
 func (e electorate) Alive(node string) bool {
 	return e.cluster.Alive(node) && !strings.Contains(e.away, node)
 }
@@ -105,18 +116,19 @@ func copyOf(failed string) func(*fixture) {
 func TestLeaveWithTheOnlyCopy(t *testing.T) {
 	for name, c := range map[string]struct {
 		masters, inSync []string
-		body            string
+		body, away      string
 		leaves          bool
 	}{
-		"the last master":         {nil, nil, `{}`, true},
-		"another is copying":      {[]string{"mm2"}, nil, `{}`, false},
-		"nor does it drain":       {[]string{"mm2"}, nil, `{"drain": true}`, false},
-		"the loss is accepted":    {[]string{"mm2"}, nil, `{"loseVolumes": true}`, true},
-		"another has it":          {[]string{"mm2"}, []string{"id-mm2"}, `{}`, true},
-		"that one does not reply": {[]string{"mm3"}, []string{"id-mm3"}, `{}`, false},
+		"the last master":         {nil, nil, `{}`, "", true},
+		"another is copying":      {[]string{"mm2"}, nil, `{}`, "", false},
+		"nor does it drain":       {[]string{"mm2"}, nil, `{"drain": true}`, "", false},
+		"the loss is accepted":    {[]string{"mm2"}, nil, `{"loseVolumes": true}`, "id-mm3", true},
+		"another has it":          {[]string{"mm2"}, []string{"id-mm2"}, `{}`, "", true},
+		"it alone is no majority": {[]string{"mm2", "mm3"}, []string{"id-mm2"}, `{}`, "id-mm3", false},
+		"that one does not reply": {[]string{"mm3"}, []string{"id-mm3"}, `{}`, "id-mm3", false},
 	} {
 		h := newFixture(t)
-		h.server.Cluster = electorate{h.server.Cluster.(cluster), "id-mm3"}
+		h.server.Cluster = electorate{h.server.Cluster.(cluster), c.away}
 		for _, m := range c.masters {
 			h.Node(m, "192.0.2.9", model.RoleMaster)
 		}
@@ -127,5 +139,63 @@ func TestLeaveWithTheOnlyCopy(t *testing.T) {
 		if n.Drain || (n.Status == model.NodeLeft) != c.leaves || !c.leaves && !strings.Contains(answer.Error.Error(), api.RiskLoseVolumes) {
 			t.Errorf("%s: %s, %v", name, n.Status, answer.Error)
 		}
+	}
+}
+
+// onlyHere is a cluster in which no other master that answers has some image.
+type onlyHere struct{}
+
+func (onlyHere) CheckSpare(context.Context) error     { return errors.New("no other has it") }
+func (onlyHere) CheckAvailable(context.Context) error { return errors.New("no other has it") }
+
+func TestMasterWithTheOnlyCopyOfAnImageStays(t *testing.T) {
+	for _, c := range []struct {
+		method, path, body string
+		refused            bool
+	}{
+		{"POST", "/leave", `{}`, true},
+		{"POST", "/leave", `{"loseVolumes": true}`, false},
+		{"DELETE", "/nodes/mm2", "", true},
+		{"DELETE", "/nodes/mm2?accept-risk=" + api.RiskLoseLocalData, "", false},
+		{"DELETE", "/nodes/ms2", "", false},
+	} {
+		h := newFixture(t)
+		h.Node("mm2", "192.0.2.2", model.RoleMaster)
+		h.Node("mm3", "192.0.2.3", model.RoleMaster)
+		down(h, "mm2", "ms2")
+		h.server.Cluster, h.server.Blobs = electorate{cluster: h.server.Cluster.(cluster)}, onlyHere{}
+		var answer api.Failure
+		if h.call(t, c.method, c.path, c.body, &answer); (answer.Error != nil) != c.refused || c.refused && !strings.Contains(answer.Error.What, "images") {
+			t.Errorf("%s %s: %v", c.path, c.body, answer.Error)
+		}
+	}
+}
+
+// lateRemoval has two voters until some time.
+type lateRemoval struct {
+	cluster
+	at time.Time
+}
+
+func (l lateRemoval) Votes() []string {
+	if time.Now().Before(l.at) {
+		return []string{"id-mm1", "id-mm2"}
+	}
+	return []string{"id-mm2"}
+}
+
+// The service is stopped right after the answer. The other master could not remove its vote alone.
+func TestLeaveEndsAfterTheVote(t *testing.T) {
+	for removal, want := range map[time.Duration]time.Duration{2 * time.Second: 2 * time.Second, time.Hour: 10 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newFixture(t)
+			h.Node("mm2", "192.0.2.2", model.RoleMaster)
+			began := time.Now()
+			h.server.Cluster = lateRemoval{cluster{h}, began.Add(removal)}
+			var answer api.Failure
+			if h.call(t, "POST", "/leave", `{}`, &answer); answer.Error != nil || time.Since(began) != want {
+				t.Errorf("after %v, want %v: %v", time.Since(began), want, answer.Error)
+			}
+		})
 	}
 }

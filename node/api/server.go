@@ -56,6 +56,12 @@ type Images interface {
 	Config(ctx context.Context, repo, digest string) (ImageConfig, error)
 }
 
+// Blobs says whether the other masters have the files of images; see peer.Service.
+type Blobs interface {
+	CheckSpare(ctx context.Context) error
+	CheckAvailable(ctx context.Context) error
+}
+
 // ImageConfig is what an image says about how to run it.
 type ImageConfig struct {
 	Labels  map[string]string
@@ -92,6 +98,7 @@ type Server struct {
 	Certificates Certificates
 	Backups      Backups
 	Volumes      Volumes
+	Blobs        Blobs // nil: no images need be kept
 	Authorize    Authorize
 	Version      string
 	Upgrade      Upgrader // nil: no routes for upgrades

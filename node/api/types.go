@@ -209,7 +209,7 @@ type NodeRequest struct {
 type LeaveRequest struct {
 	// Drain only moves the instances of the node elsewhere.
 	Drain bool `json:"drain,omitempty"`
-	// LoseVolumes accepts the loss of those that only this node has.
+	// LoseVolumes accepts the loss of volumes and images that only this node has.
 	LoseVolumes bool `json:"loseVolumes,omitempty"`
 }
 

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -20,6 +19,7 @@ import (
 	"appliance/raft/state"
 	"appliance/registry"
 	"appliance/registry/blob"
+	"appliance/registry/peer"
 	"appliance/registry/ref"
 )
 
@@ -161,18 +161,19 @@ func (x Index) Untag(ctx context.Context, repo, tag string) error {
 }
 
 // Wanted returns the blobs that the index refers to.
-func (x Index) Wanted(ctx context.Context) iter.Seq[ref.Digest] {
-	return func(yield func(ref.Digest) bool) {
-		for m := range state.Manifests.All(x.Store.Snapshot()) {
-			if ctx.Err() != nil || !yield(ref.Digest(m.Digest)) {
-				return
-			}
-			for _, d := range m.Blobs {
-				if !yield(ref.Digest(d)) {
-					return
+func (x Index) Wanted() peer.Wanted {
+	snap := x.Store.Snapshot()
+	return peer.Wanted{
+		Digests: func(yield func(ref.Digest) bool) {
+			for m := range state.Manifests.All(snap) {
+				for _, d := range append([]string{m.Digest}, m.Blobs...) {
+					if !yield(ref.Digest(d)) {
+						return
+					}
 				}
 			}
-		}
+		},
+		Await: func(ctx context.Context) { _ = snap.Wait(ctx, state.Manifests.Name) },
 	}
 }
 

@@ -138,6 +138,23 @@ type SetNodeStatus struct {
 	Why     string           `json:"why,omitempty"`
 	At      time.Time        `json:"at"`
 	Orphans bool             `json:"orphans,omitempty" level:"3"` // see model.Node
+	// IfSpare has the command refused by CheckSpare. Since the node has looked, another one may have left or lost its copy.
+	IfSpare bool `json:"ifSpare,omitempty" level:"10"`
+}
+
+// RiskLoseVolumes is what users write to overrule CheckSpare.
+const RiskLoseVolumes = "lose-volumes"
+
+// CheckSpare returns an error if the cluster would continue without the data of a volume when a node leaves. For counts
+// see state.OnlyCopies.
+func CheckSpare(s *state.Snapshot, node string, counts func(node string) bool) *model.Error {
+	only := state.OnlyCopies(s, node, counts)
+	if len(only) == 0 || !state.HasOtherMaster(s, node) {
+		return nil
+	}
+	return model.Errorf(model.CodeDenied, "only this machine has the latest data of volume %s", strings.Join(only, ", ")).
+		Because("it is local, or the other masters are away or still copying it").
+		Try("wait until another master has a complete copy: appliance volumes; or give the data up: appliance leave --accept-risk=%s", RiskLoseVolumes)
 }
 
 func (c *SetNodeStatus) apply(tx *state.Tx, index uint64) (any, *model.Error) {
@@ -147,6 +164,11 @@ func (c *SetNodeStatus) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	}
 	if old.Status == c.Status {
 		return nil, nil
+	}
+	if c.IfSpare {
+		if err := CheckSpare(&tx.Snapshot, c.Node, func(string) bool { return true }); err != nil {
+			return nil, err
+		}
 	}
 	n := *old
 	n.Status, n.StatusSince, n.StatusWhy, n.AwayAt = c.Status, c.At, c.Why, time.Time{}

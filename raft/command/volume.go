@@ -103,6 +103,17 @@ func expectedVolume(s *state.Snapshot, name, identity string) (*model.Volume, *m
 	return v, nil
 }
 
+// levelSpareMasters is the protocol level from which on a master that has left cannot get the only complete copy.
+const levelSpareMasters = 10
+
+// stays returns a function that reports whether a node has neither left nor been removed.
+func stays(s *state.Snapshot) func(node string) bool {
+	return func(node string) bool {
+		n := state.Nodes.Get(s, node)
+		return n != nil && n.Status != model.NodeLeft
+	}
+}
+
 func (c *MoveVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	old, err := expectedVolume(&tx.Snapshot, c.Name, c.Identity)
 	if err != nil {
@@ -126,6 +137,10 @@ func (c *MoveVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 		if !slices.Contains(old.InSync, c.Primary) {
 			return nil, model.Errorf(model.CodeConflict, "node %s may not serve volume %s", c.Primary, c.Name).Because("its copy is not complete")
 		}
+	}
+	if ClusterLevel(&tx.Snapshot) >= levelSpareMasters && slices.ContainsFunc(append([]string{old.Primary}, old.InSync...), stays(&tx.Snapshot)) &&
+		!slices.ContainsFunc(append([]string{c.Primary}, c.InSync...), stays(&tx.Snapshot)) {
+		return nil, model.Errorf(model.CodeConflict, "volume %s was not changed", c.Name).Because("only masters that have left would have a complete copy")
 	}
 	v.Epoch++
 	v.Primary, v.InSync, v.Members = c.Primary, c.InSync, c.Members

@@ -21,3 +21,13 @@ func OnlyCopies(snap *Snapshot, node string, counts func(node string) bool) (nam
 	slices.Sort(names)
 	return names
 }
+
+// HasOtherMaster reports whether the cluster has a master besides a node, which has not left.
+func HasOtherMaster(snap *Snapshot, node string) bool {
+	for n := range Masters(snap) {
+		if n.ID != node {
+			return true
+		}
+	}
+	return false
+}

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"iter"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -438,9 +437,7 @@ func TestRepairAndScrub(t *testing.T) {
 		m.store.Put(d, bytes.NewReader(body))
 	}
 	m := c.masters[0]
-	m.service.Wanted = func(context.Context) iter.Seq[ref.Digest] {
-		return func(yield func(ref.Digest) bool) { yield(d) }
-	}
+	m.service.Wanted = wants(d)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- m.service.Run(ctx) }()

@@ -6,8 +6,6 @@ import (
 )
 
 const (
-	// repairEvery limits how long copies are missing on a master that was down.
-	repairEvery = 10 * time.Minute
 	// scrubEvery is the interval of integrity checks; disk errors are rare.
 	scrubEvery = 24 * time.Hour
 	// scrubRate is the read rate in bytes per second; it takes 2 % of a core.
@@ -19,41 +17,11 @@ const (
 func (s *Service) Run(ctx context.Context) error {
 	defer s.stop()
 	s.spawn(func() { s.scrubLoop(ctx) })
-	tick := time.NewTicker(repairEvery)
-	defer tick.Stop()
-	for {
-		s.Repair(ctx)
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	if s.Wanted != nil {
+		s.spawn(func() { s.repairLoop(ctx) })
 	}
-}
-
-// Repair fetches the blobs to which the index refers and that are missing here.
-// It does nothing on an agent.
-func (s *Service) Repair(ctx context.Context) {
-	if s.Wanted == nil {
-		return
-	}
-	fetched, missing := 0, 0
-	for d := range s.Wanted(ctx) {
-		if ctx.Err() != nil {
-			return
-		}
-		if _, err := s.Store.Stat(d); err == nil {
-			continue
-		}
-		if _, err := s.ensureLocal(d); err != nil {
-			missing++
-		} else {
-			fetched++
-		}
-	}
-	if fetched+missing > 0 {
-		s.Log.Info("blobs repaired", "fetched", fetched, "still_missing", missing)
-	}
+	<-ctx.Done()
+	return nil
 }
 
 func (s *Service) scrubLoop(ctx context.Context) {
@@ -71,7 +39,7 @@ func (s *Service) scrubLoop(ctx context.Context) {
 }
 
 // Scrub verifies all blobs at up to rate bytes per second and deletes corrupt
-// copies; Repair or the next read fetches good ones.
+// copies; Run or the next read fetches good ones.
 func (s *Service) Scrub(ctx context.Context, rate int64) {
 	checked, corrupt := 0, 0
 	for info, err := range s.Store.List(ctx) {

@@ -12,7 +12,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"log/slog"
 	"net/http"
 	"sync"
@@ -38,9 +37,11 @@ type Config struct {
 	Masters func() []Master
 	// Client uses mutual TLS and has a dial timeout.
 	Client *http.Client
-	// Wanted lists the digests to which the index refers. On a master Run fetches
-	// those that are missing here. Nil on an agent.
-	Wanted func(ctx context.Context) iter.Seq[ref.Digest]
+	// Wanted returns the present list. On a master Run fetches
+	// the blobs that are missing here. Nil on an agent.
+	Wanted func() Wanted
+	// Report is told after each repair why copies are still missing, or nil. It may be nil.
+	Report func(err error)
 	Log    *slog.Logger // nil discards
 }
 
@@ -76,6 +77,9 @@ type Service struct {
 func New(c Config) *Service {
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)
+	}
+	if c.Report == nil {
+		c.Report = func(error) {}
 	}
 	s := &Service{Config: c, slots: make(chan struct{}, maxTransfers), fills: map[ref.Digest]*fill{}, replicated: map[ref.Digest]time.Time{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())

@@ -273,6 +273,13 @@ func (c care) handsOver(volume string, end func(master string)) {
 // deployShell runs an idle app on a machine, with the volume of the same name at /data, and more lines for its file.
 func (c care) deployShell(name, machine, more string) {
 	c.t.Helper()
+	c.buildShell(name, machine, more)
+	c.must("deploy", name)
+}
+
+// buildShell makes the image for deployShell.
+func (c care) buildShell(name, machine, more string) {
+	c.t.Helper()
 	app := fmt.Appendf(nil, `name: %s
 build: {files: {root: /}, env: {PATH: /usr/bin:/bin}, cmd: [sleep, "3600"]}
 app:
@@ -283,7 +290,6 @@ app:
 	c.check(errors.Join(os.MkdirAll(filepath.Join(dir, "root/etc"), 0o755), os.WriteFile(filepath.Join(dir, "appliance.yaml"), app, 0o644)))
 	c.check(exec.CommandContext(c.t.Context(), "sh", "-c", collect, filepath.Join(dir, "root"), "/bin/sh", "/usr/bin/sleep", "/usr/bin/mv").Run())
 	c.must("build", dir)
-	c.must("deploy", name)
 }
 
 // losesBackup checks that an app goes on which a backup has frozen, if the master that makes it crashes. The app is
