@@ -257,7 +257,7 @@ func (n *Node) reportImages(err error) {
 	if err != nil {
 		why = err.Error()
 	}
-	n.watchdogs.Down("copying of images", why, "start masters that are down, and free disk space; if no master has the files, push the images again")
+	n.watchdogs.Down("copying of images", why, "start masters that are down, or remove those that are lost; free disk space on this one")
 }
 
 func (n *Node) blobMasters() []peer.Master {

@@ -117,22 +117,31 @@ func (s *Server) done(w http.ResponseWriter, r *http.Request, c command.Command)
 
 // leave records that this node leaves: its instances are replaced at once, and
 // a master is removed from the voters.
-func (s *Server) leave(ctx context.Context, req *LeaveRequest) (any, error) {
-	if !req.LoseVolumes {
+func (s *Server) leave(ctx context.Context, req *LeaveRequest) (_ any, err error) {
+	self := state.Nodes.Get(s.Store.Snapshot(), s.Cluster.Self())
+	left := self != nil && self.Status == model.NodeLeft // the command is repeated, and the state ends there
+	if !req.LoseVolumes && !left {
 		if err := s.mayLeave(ctx); err != nil {
 			return nil, err
 		}
 	}
-	if req.Drain {
+	switch {
+	case req.Drain && left:
+		return self, nil
+	case req.Drain:
 		return s.drain(ctx, &DrainRequest{Node: s.Cluster.Self(), Drain: true})
+	case !left:
+		c := &command.SetNodeStatus{Node: s.Cluster.Self(), Status: model.NodeLeft, Why: "it left", At: time.Now().UTC(), IfSpare: !req.LoseVolumes}
+		if command.Level(c) > command.ClusterLevel(s.Store.Snapshot()) {
+			c.IfSpare = false
+		}
+		_, err = command.Do(ctx, s.Proposer, c)
 	}
-	c := &command.SetNodeStatus{Node: s.Cluster.Self(), Status: model.NodeLeft, Why: "it left", At: time.Now().UTC(), IfSpare: !req.LoseVolumes}
-	if command.Level(c) > command.ClusterLevel(s.Store.Snapshot()) {
-		c.IfSpare = false
-	}
-	if _, err := command.Do(ctx, s.Proposer, c); err != nil {
+	if model.CodeOf(err) == model.CodeDenied {
 		return nil, err
 	}
-	s.awaitVoteEnded(ctx)
-	return struct{}{}, nil
+	if needed := s.awaitVoteEnded(ctx); needed != nil && !req.LoseVolumes { // also after another error, which stops no caller
+		return nil, needed
+	}
+	return struct{}{}, err
 }

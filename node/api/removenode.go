@@ -21,17 +21,21 @@ const RiskLoseVolumes = command.RiskLoseVolumes
 
 // mayLeave refuses if the cluster would continue without the data of a volume or an image, or lose its majority.
 func (s *Server) mayLeave(ctx context.Context) error {
-	snap, self := s.Store.Snapshot(), s.Cluster.Self()
+	self, votes := s.Cluster.Self(), s.Cluster.Votes()
+	current := sync.OnceValue(func() bool { return s.Cluster.Sync(ctx) == nil }) // after a start, nodes count as alive until they are met
+	if slices.Contains(votes, self) && !current() && len(votes) > 1 {            // the state may be empty then
+		return model.Errorf(model.CodeDenied, "it is not known whether other masters have the data of this one").Because("it has no contact with a leader").
+			Try("start the others, and see: appliance status; or give the data up: appliance leave --accept-risk=%s", RiskLoseVolumes)
+	}
+	snap := s.Store.Snapshot()
 	if !state.HasOtherMaster(snap, self) {
 		return nil // it ends with its last master
 	}
-	current := sync.OnceValue(func() bool { return s.Cluster.Sync(ctx) == nil }) // after a start, nodes count as alive until they are met
 	if err := command.CheckSpare(snap, self, func(id string) bool { return s.Cluster.Alive(id) && current() }); err != nil {
 		return err
 	}
-	if there, rest, ok := s.majorityWithout(self); !ok && current() { // without a leader there is no majority to lose
-		return model.Errorf(model.CodeDenied, "the cluster would stop without this master").Because("%d other masters vote, and %d of them answer, which is no majority", rest, there).
-			Try("start the others, or wait until a new one votes: appliance status; to leave anyway: appliance leave --accept-risk=%s", RiskLoseVolumes)
+	if there, rest, ok := s.majorityWithout(self); !ok {
+		return voteNeeded().Because("%d other masters vote, and %d of them answer, which is no majority", rest, there)
 	}
 	if s.Blobs == nil {
 		return nil
@@ -41,6 +45,11 @@ func (s *Server) mayLeave(ctx context.Context) error {
 			Try("try again in a moment, and see: appliance doctor; or give them up: appliance leave --accept-risk=%s", RiskLoseVolumes)
 	}
 	return nil
+}
+
+func voteNeeded() *model.Error {
+	return model.Errorf(model.CodeDenied, "the cluster would stop without this master").
+		Try("let it run, and repeat this command when the others work and vote: appliance doctor; to leave anyway: appliance leave --accept-risk=%s", RiskLoseVolumes)
 }
 
 // mayRemove refuses to remove a node that is alive or that the cluster needs.
@@ -113,11 +122,20 @@ func (s *Server) majorityWithout(node string) (there, rest int, ok bool) {
 // voteTime limits the wait of a master that has left for the end of its vote.
 const voteTime = 10 * time.Second
 
-// awaitVoteEnded waits until this node, which has left, may be stopped: the other one of two masters needs it to remove it.
-func (s *Server) awaitVoteEnded(ctx context.Context) {
+// awaitVoteEnded waits until this node, which has left, may be stopped. It returns an error if that still votes, and the
+// others cannot remove it alone, as one of two.
+func (s *Server) awaitVoteEnded(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, voteTime)
 	defer cancel()
 	self := s.Cluster.Self()
-	for state.HasOtherMaster(s.Store.Snapshot(), self) && slices.Contains(s.Cluster.Votes(), self) && sleep.For(ctx, askEvery) == nil {
+	for state.HasOtherMaster(s.Store.Snapshot(), self) && slices.Contains(s.Cluster.Votes(), self) {
+		if sleep.For(ctx, askEvery) == nil {
+			continue
+		}
+		if there, rest, _ := s.majorityWithout(self); there <= (rest+1)/2 {
+			return voteNeeded().Because("it still votes: no other master has been able to take over")
+		}
+		break
 	}
+	return nil
 }

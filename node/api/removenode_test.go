@@ -186,16 +186,33 @@ func (l lateRemoval) Votes() []string {
 
 // The service is stopped right after the answer. The other master could not remove its vote alone.
 func TestLeaveEndsAfterTheVote(t *testing.T) {
-	for removal, want := range map[time.Duration]time.Duration{2 * time.Second: 2 * time.Second, time.Hour: 10 * time.Second} {
+	for _, removal := range []time.Duration{2 * time.Second, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			h := newFixture(t)
 			h.Node("mm2", "192.0.2.2", model.RoleMaster)
 			began := time.Now()
 			h.server.Cluster = lateRemoval{cluster{h}, began.Add(removal)}
 			var answer api.Failure
-			if h.call(t, "POST", "/leave", `{}`, &answer); answer.Error != nil || time.Since(began) != want {
-				t.Errorf("after %v, want %v: %v", time.Since(began), want, answer.Error)
+			h.call(t, "POST", "/leave", `{}`, &answer)
+			if early := time.Since(began) < removal; early != (answer.Error != nil) || early && !strings.Contains(answer.Error.Fix, api.RiskLoseVolumes) {
+				t.Errorf("after %v of %v: %v", time.Since(began), removal, answer.Error)
+			}
+			time.Sleep(removal)
+			h.noSync, answer.Error = errors.New("it gets no more entries"), nil
+			h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: []string{"id-mm1", "id-mm2"}}})
+			if h.call(t, "POST", "/leave", `{}`, &answer); answer.Error != nil {
+				t.Error("repeated:", answer.Error)
 			}
 		})
+	}
+}
+
+// A master that has just started knows neither the other masters nor its volumes.
+func TestMasterWithoutALeaderStays(t *testing.T) {
+	h := newFixture(t)
+	h.server.Cluster, h.noSync = electorate{cluster: cluster{h}}, errors.New("no leader")
+	var answer api.Failure
+	if h.call(t, "POST", "/leave", `{}`, &answer); answer.Error == nil || !strings.Contains(answer.Error.Fix, api.RiskLoseVolumes) {
+		t.Error(answer.Error)
 	}
 }

@@ -102,7 +102,9 @@ func (v *Service) assign(ctx context.Context, snap *state.Snapshot) error {
 	all.SetLimit(maxAtOnce)
 	for vol := range served(snap) {
 		if v.Lost(vol.Primary) {
-			all.Go(func() error { return v.replace(ctx, vol, "its master does not answer, is cut off, or its disk fails") })
+			all.Go(func() error {
+				return v.replace(ctx, vol, "its master does not answer, is cut off, has left, or its disk fails")
+			})
 		} else if want := v.members(masters, load, vol); !slices.Equal(want, vol.Members) {
 			all.Go(func() error {
 				c := command.NewMoveVolume(snap, vol)

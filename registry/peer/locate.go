@@ -79,5 +79,13 @@ func (q *search) next(ctx context.Context, majority bool) (holder, error) {
 	if q.silent != nil && q.unknown < q.need {
 		return holder{}, fmt.Errorf("%w: %s is not on the reachable masters: %s", blob.ErrUnavailable, q.d, q.silent)
 	}
+	if q.silent == nil && q.pending == 0 {
+		return holder{}, nowhere{fmt.Errorf("%w: %s", blob.ErrUnknown, q.d)}
+	}
 	return holder{}, fmt.Errorf("%w: %s", blob.ErrUnknown, q.d)
 }
+
+// nowhere is a blob.ErrUnknown for which all masters have answered.
+type nowhere struct{ error }
+
+func (e nowhere) Unwrap() error { return e.error }

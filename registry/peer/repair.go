@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"time"
 
 	"appliance/registry/blob"
@@ -40,11 +41,10 @@ func (s *Service) repairLoop(ctx context.Context) {
 			return
 		}
 		if fetched > 0 || missing != before {
-			s.Log.Info("blobs repaired", "fetched", fetched, "still_missing", missing)
+			s.Log.Info("blobs repaired", "fetched", fetched, "still_missing", missing, "on_no_master", len(s.lostBlobs()))
 		}
 		if before = missing; missing > 0 {
 			limit, retry = retry, min(2*retry, maxRepairPause)
-			err = fmt.Errorf("this master lacks %d of their files, and cannot get them: %w", missing, err)
 		} else {
 			retry = repairPause
 		}
@@ -59,16 +59,39 @@ func (s *Service) repairLoop(ctx context.Context) {
 	}
 }
 
-// repair fetches the blobs that are missing here. err is the cause for the last of those that still are.
+// repair fetches the blobs that are missing here. Those that are lost, as after a restore of the state alone, come last, and are
+// no error: to wait or to start a master would not help.
 func (s *Service) repair(ctx context.Context, wanted Wanted) (fetched, missing int, err error) {
-	for d := range s.filter(ctx, wanted, false) {
-		if _, failure := s.ensureLocal(d); failure != nil {
-			missing, err = missing+1, failure
-		} else {
-			fetched++
+	was, lost := s.lostBlobs(), map[ref.Digest]bool{}
+	all := slices.Collect(s.filter(ctx, wanted, false))
+	for _, again := range []bool{false, true} {
+		for _, d := range all {
+			if was[d] != again || ctx.Err() != nil {
+				continue
+			}
+			switch _, failure := s.ensureLocal(d); {
+			case failure == nil:
+				fetched++
+			case again || errors.As(failure, new(nowhere)):
+				lost[d] = true
+			default:
+				err = failure
+			}
 		}
 	}
+	if missing = len(all) - fetched; err != nil {
+		err = fmt.Errorf("this master lacks %d of their files, and cannot get them: %w", missing-len(lost), err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.lost = lost
 	return fetched, missing, err
+}
+
+func (s *Service) lostBlobs() map[ref.Digest]bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.lost
 }
 
 // filter yields each wanted blob once that this node has, or with here false that it lacks, until ctx ends.
@@ -90,7 +113,8 @@ func (s *Service) filter(ctx context.Context, wanted Wanted, here bool) iter.Seq
 // CheckSpare returns an error unless other masters confirm that they have all wanted blobs that this one has.
 func (s *Service) CheckSpare(ctx context.Context) error { return s.checkOthers(ctx, true) }
 
-// CheckAvailable returns an error unless other masters confirm that they have all wanted blobs that this one lacks.
+// CheckAvailable returns an error unless other masters confirm that they have all wanted blobs that this one lacks, except
+// for those that were lost already.
 func (s *Service) CheckAvailable(ctx context.Context) error { return s.checkOthers(ctx, false) }
 
 func (s *Service) checkOthers(ctx context.Context, here bool) error {
@@ -100,6 +124,9 @@ func (s *Service) checkOthers(ctx context.Context, here bool) error {
 	all, searching := errgroup.WithContext(ctx)
 	all.SetLimit(maxSearches)
 	for d := range s.filter(searching, s.Wanted(), here) {
+		if !here && s.lostBlobs()[d] {
+			continue
+		}
 		all.Go(func() error {
 			q, err := s.locate(searching, d)
 			if err != nil {

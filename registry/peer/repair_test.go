@@ -93,3 +93,23 @@ func TestWhetherOtherMastersHaveTheBlobs(t *testing.T) {
 		}
 	}
 }
+
+// After a restore of the state alone, the index has blobs that nobody can bring back.
+func TestLostBlobIsNoFaultOfAMaster(t *testing.T) {
+	c := newCluster(t, 3)
+	_, lost := random(100)
+	body, kept := random(100)
+	s := c.masters[0].service
+	s.Wanted = wants(lost)
+	for range 2 {
+		if _, missing, err := s.repair(t.Context(), s.Wanted()); missing != 1 || err != nil || s.CheckAvailable(t.Context()) != nil {
+			t.Error(missing, err, s.CheckAvailable(t.Context()))
+		}
+		c.masters[2].down()
+	}
+	c.masters[2].store.Put(kept, bytes.NewReader(body)) // a majority lacks it
+	s.Wanted = wants(lost, kept)
+	if _, missing, err := s.repair(t.Context(), s.Wanted()); missing != 2 || err == nil || s.CheckAvailable(t.Context()) == nil {
+		t.Error(missing, err, s.CheckAvailable(t.Context()))
+	}
+}

@@ -40,7 +40,7 @@ type Config struct {
 	// Wanted returns the present list. On a master Run fetches
 	// the blobs that are missing here. Nil on an agent.
 	Wanted func() Wanted
-	// Report is told after each repair why copies are still missing, or nil. It may be nil.
+	// Report is told after each repair why copies are missing that another master may have, or nil. It may be nil.
 	Report func(err error)
 	Log    *slog.Logger // nil discards
 }
@@ -70,6 +70,7 @@ type Service struct {
 	mu         sync.Mutex
 	fills      map[ref.Digest]*fill
 	replicated map[ref.Digest]time.Time
+	lost       map[ref.Digest]bool // wanted blobs that no master had when all answered; replaced, never changed
 }
 
 // New returns a service. It is ready for use; Run does the background work and
