@@ -9,6 +9,7 @@ import (
 	"appliance/node/api"
 	"appliance/node/checkup"
 	"appliance/node/core"
+	"appliance/node/health"
 	"appliance/node/levels"
 	"appliance/node/readiness"
 	"appliance/node/shell"
@@ -16,6 +17,8 @@ import (
 	"appliance/node/tasklogs"
 	"appliance/raft/model"
 	"appliance/raft/pki"
+	"appliance/raft/state"
+	"appliance/raft/wire"
 )
 
 // apiCluster implements api.Cluster and api.Checkups.
@@ -36,6 +39,21 @@ func (c apiCluster) Fresh() bool            { return c.n.core.Fresh() }
 func (c apiCluster) Alive(node string) bool { return c.n.members.Alive(node) }
 func (c apiCluster) VIPHolder() string      { return c.n.vip.Holder() }
 func (c apiCluster) Votes() []string        { return c.n.voters() }
+
+// pingTime limits ping.
+const pingTime = 2 * time.Second
+
+// ping implements api.Server.Answers.
+func (n *Node) ping(ctx context.Context, node string) bool {
+	row := state.Nodes.Get(n.store.Snapshot(), node)
+	if row == nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, pingTime)
+	defer cancel()
+	pong, err := health.Ping(ctx, n.dialer.Client(), wire.WithPort(row.Addr))
+	return err == nil && pong.ID == node
+}
 
 // syncTime limits Sync, also for requests that may take hours.
 const syncTime = 20 * time.Second

@@ -441,7 +441,7 @@ func (n *Node) openAPI(context.Context) error {
 		Images: images.Configs{Index: images.Index{Store: n.store}, Blobs: n.blobs}}
 	n.api = &api.Server{Store: n.store, Proposer: admission, Cluster: n.apiCluster(), Secrets: n.trust.Secrets, Registries: n.logins,
 		AccessLog: n.accessLogs.Read, Paused: n.drains.Paused, Metrics: n.writeMetrics, Authorize: n.access.API, CheckVIP: func(address string) error { return virtualip.Check(n.cfg, address) },
-		Volumes: n.volumes, Blobs: n.blobs, Version: n.version, Upgrade: upgrader{n.levels, n.comparer}, Term: n.term, Log: n.log}
+		Volumes: n.volumes, Blobs: n.blobs, Answers: n.ping, Version: n.version, Upgrade: upgrader{n.levels, n.comparer}, Term: n.term, Log: n.log}
 	if n.orders != nil {
 		n.api.Certificates = n.orders
 	}

@@ -346,7 +346,7 @@ func (a *app) announceLeave(ctx context.Context, req api.LeaveRequest) error {
 		}
 		if err = c.Post(ctx, "/leave", req, &struct{}{}); err == nil && moved != nil {
 			fmt.Fprintln(a.errOut, "note: the instances of this machine end before their successors start:", moved)
-		} else if keepsNode(err) && moved == nil {
+		} else if keepsNode(err) && model.CodeOf(err) == model.CodeDenied && moved == nil {
 			fmt.Fprintln(a.errOut, "note: this machine is drained now; to let it run instances again: appliance drain NODE --off")
 		}
 	}

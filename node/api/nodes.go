@@ -120,10 +120,13 @@ func (s *Server) done(w http.ResponseWriter, r *http.Request, c command.Command)
 func (s *Server) leave(ctx context.Context, req *LeaveRequest) (_ any, err error) {
 	self := state.Nodes.Get(s.Store.Snapshot(), s.Cluster.Self())
 	left := self != nil && self.Status == model.NodeLeft // the command is repeated, and the state ends there
+	c := &command.SetNodeStatus{Node: s.Cluster.Self(), Status: model.NodeLeft, Why: "it left"}
 	if !req.LoseVolumes && !left {
-		if err := s.mayLeave(ctx); err != nil {
+		checked, err := s.mayLeave(ctx)
+		if err != nil {
 			return nil, err
 		}
+		c.RequireSpare(checked)
 	}
 	switch {
 	case req.Drain && left:
@@ -131,10 +134,7 @@ func (s *Server) leave(ctx context.Context, req *LeaveRequest) (_ any, err error
 	case req.Drain:
 		return s.drain(ctx, &DrainRequest{Node: s.Cluster.Self(), Drain: true})
 	case !left:
-		c := &command.SetNodeStatus{Node: s.Cluster.Self(), Status: model.NodeLeft, Why: "it left", At: time.Now().UTC(), IfSpare: !req.LoseVolumes}
-		if command.Level(c) > command.ClusterLevel(s.Store.Snapshot()) {
-			c.IfSpare = false
-		}
+		c.At = time.Now().UTC()
 		_, err = command.Do(ctx, s.Proposer, c)
 	}
 	if model.CodeOf(err) == model.CodeDenied {

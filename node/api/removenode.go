@@ -19,37 +19,55 @@ const RiskLoseLocalData = "lose-local-data"
 // RiskLoseVolumes is RiskLoseLocalData for a node that leaves with the only complete copy of a volume or an image.
 const RiskLoseVolumes = command.RiskLoseVolumes
 
-// mayLeave refuses if the cluster would continue without the data of a volume or an image, or lose its majority.
-func (s *Server) mayLeave(ctx context.Context) error {
+// mayLeave refuses if the cluster would continue without the data of a volume or an image, or lose its majority. It
+// returns the state by which it has decided.
+func (s *Server) mayLeave(ctx context.Context) (*state.Snapshot, error) {
 	self, votes := s.Cluster.Self(), s.Cluster.Votes()
-	current := sync.OnceValue(func() bool { return s.Cluster.Sync(ctx) == nil }) // after a start, nodes count as alive until they are met
-	if slices.Contains(votes, self) && !current() && len(votes) > 1 {            // the state may be empty then
-		return model.Errorf(model.CodeDenied, "it is not known whether other masters have the data of this one").Because("it has no contact with a leader").
+	current := sync.OnceValue(func() bool { return s.Cluster.Sync(ctx) == nil })
+	if slices.Contains(votes, self) && !current() && len(votes) > 1 { // after a start, the state is empty until then
+		return nil, model.Errorf(model.CodeDenied, "it is not known whether other masters have the data of this one").Because("it has no contact with a leader").
 			Try("start the others, and see: appliance status; or give the data up: appliance leave --accept-risk=%s", RiskLoseVolumes)
 	}
 	snap := s.Store.Snapshot()
 	if !state.HasOtherMaster(snap, self) {
-		return nil // it ends with its last master
+		return snap, nil // it ends with its last master
 	}
-	if err := command.CheckSpare(snap, self, func(id string) bool { return s.Cluster.Alive(id) && current() }); err != nil {
-		return err
+	answers := s.askMasters(ctx)
+	if err := command.CheckSpare(snap, self, func(id string) bool { return answers(id) && current() }); err != nil {
+		return nil, err
 	}
-	if there, rest, ok := s.majorityWithout(self); !ok {
-		return voteNeeded().Because("%d other masters vote, and %d of them answer, which is no majority", rest, there)
+	if there, rest, ok := s.majorityWithout(self, answers); !ok {
+		return nil, voteNeeded(model.CodeDenied).Because("%d other masters vote, and %d of them answer, which is no majority", rest, there)
 	}
 	if s.Blobs == nil {
-		return nil
+		return snap, nil
 	}
 	if err := s.Blobs.CheckSpare(ctx); err != nil {
-		return model.Errorf(model.CodeDenied, "only this machine has some images").Because("the other masters are away or still copying them: %v", err).
+		return nil, model.Errorf(model.CodeDenied, "only this machine has some images").Because("the other masters are away or still copying them: %v", err).
 			Try("try again in a moment, and see: appliance doctor; or give them up: appliance leave --accept-risk=%s", RiskLoseVolumes)
 	}
-	return nil
+	return snap, nil
 }
 
-func voteNeeded() *model.Error {
-	return model.Errorf(model.CodeDenied, "the cluster would stop without this master").
-		Try("let it run, and repeat this command when the others work and vote: appliance doctor; to leave anyway: appliance leave --accept-risk=%s", RiskLoseVolumes)
+func voteNeeded(code model.Code) *model.Error {
+	return model.Errorf(code, "the cluster would stop without this master").
+		Try("let it run, and repeat this command when the others work and vote, or lost ones are removed: appliance doctor, appliance nodes rm NAME; "+
+			"to leave anyway: appliance leave --accept-risk=%s", RiskLoseVolumes)
+}
+
+// askMasters asks all other masters at the same time. The result waits for the answer of one, and may be called again.
+func (s *Server) askMasters(ctx context.Context) (answers func(node string) bool) {
+	if s.Answers == nil {
+		return s.Cluster.Alive
+	}
+	asked := map[string]func() bool{s.Cluster.Self(): func() bool { return true }}
+	for n := range state.Masters(s.Store.Snapshot()) {
+		if asked[n.ID] == nil {
+			asked[n.ID] = sync.OnceValue(func() bool { return s.Answers(ctx, n.ID) })
+			go asked[n.ID]() // ends with the request
+		}
+	}
+	return func(node string) bool { return asked[node] != nil && asked[node]() }
 }
 
 // mayRemove refuses to remove a node that is alive or that the cluster needs.
@@ -64,7 +82,7 @@ func (s *Server) mayRemove(ctx context.Context, n *model.Node, risk string) erro
 		return model.Errorf(model.CodeConflict, "node %s is not down yet", n.Name).Because("it does not answer, but may come back").
 			Try("try again when its status is down, 5 minutes after its service was stopped: appliance nodes")
 	}
-	if there, rest, ok := s.majorityWithout(n.ID); !ok {
+	if there, rest, ok := s.majorityWithout(n.ID, s.askMasters(ctx)); !ok {
 		return model.Errorf(model.CodeConflict, "master %s cannot be removed now", n.Name).
 			Because("only %d of the %d remaining masters answer, which is no majority", there, rest).
 			Try("start the others first; if they are lost for ever, continue with one that is left: appliance recover --plan")
@@ -106,13 +124,13 @@ func (s *Server) OnlyOn(ctx context.Context, node string) []string {
 
 // majorityWithout counts the other voters and those of them that answer. ok is false if the node votes, and they
 // would have no majority.
-func (s *Server) majorityWithout(node string) (there, rest int, ok bool) {
+func (s *Server) majorityWithout(node string, answers func(node string) bool) (there, rest int, ok bool) {
 	votes := s.Cluster.Votes()
 	for _, id := range votes {
 		if id == node {
 			continue
 		}
-		if rest++; s.Cluster.Alive(id) {
+		if rest++; answers(id) {
 			there++
 		}
 	}
@@ -125,15 +143,15 @@ const voteTime = 10 * time.Second
 // awaitVoteEnded waits until this node, which has left, may be stopped. It returns an error if that still votes, and the
 // others cannot remove it alone, as one of two.
 func (s *Server) awaitVoteEnded(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, voteTime)
+	wait, cancel := context.WithTimeout(ctx, voteTime)
 	defer cancel()
 	self := s.Cluster.Self()
 	for state.HasOtherMaster(s.Store.Snapshot(), self) && slices.Contains(s.Cluster.Votes(), self) {
-		if sleep.For(ctx, askEvery) == nil {
+		if sleep.For(wait, askEvery) == nil {
 			continue
 		}
-		if there, rest, _ := s.majorityWithout(self); there <= (rest+1)/2 {
-			return voteNeeded().Because("it still votes: no other master has been able to take over")
+		if there, rest, _ := s.majorityWithout(self, s.askMasters(ctx)); there <= (rest+1)/2 {
+			return voteNeeded(model.CodeConflict).Because("it may have left, but still votes: no other master has been able to take over")
 		}
 		break
 	}

@@ -216,3 +216,19 @@ func TestMasterWithoutALeaderStays(t *testing.T) {
 		t.Error(answer.Error)
 	}
 }
+
+// Gossip needs seconds to notice a loss, and does not know of those before the start of this node.
+func TestMastersAreAskedBeforeOneIsGivenUp(t *testing.T) {
+	for _, request := range [][3]string{{"POST", "/leave", "{}"}, {"DELETE", "/nodes/mm2", ""}} {
+		h := newFixture(t)
+		h.Node("mm2", "192.0.2.2", model.RoleMaster)
+		h.Node("mm3", "192.0.2.3", model.RoleMaster)
+		down(h, "mm2")
+		h.server.Cluster = electorate{cluster: cluster{h}}
+		h.server.Answers = func(_ context.Context, node string) bool { return node != "id-mm3" }
+		var answer api.Failure
+		if h.call(t, request[0], request[1], request[2], &answer); answer.Error == nil || !strings.Contains(answer.Error.Why, "no majority") {
+			t.Error(request, answer.Error)
+		}
+	}
+}

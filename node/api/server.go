@@ -108,6 +108,9 @@ type Server struct {
 	Metrics   func(w io.Writer) error // of this node's ingress, for Prometheus
 	// Paused waits for the pause of an app or a project, see ingress.Drains.Paused; nil: nothing waits.
 	Paused func(ctx context.Context, app string, wait time.Duration) (requests int64, unconfirmed []string)
+	// Answers asks a node directly, for a few seconds at most. Cluster.Alive is seconds late, and true for a node that was
+	// not met since the start. nil: that must do.
+	Answers func(ctx context.Context, node string) bool
 	// CheckVIP returns an error if this master could not hold an address; nil: any is possible.
 	CheckVIP func(address string) error
 	// Pass sends a request that only masters may handle to one of them, with

@@ -28,16 +28,19 @@ func ServePing(self string) http.HandlerFunc {
 	}
 }
 
+// Ping calls ServePing at addr (host:port). ctx must have a deadline.
+func Ping(ctx context.Context, client *http.Client, addr string) (out Pong, err error) {
+	err = wire.Get(ctx, client, "https://"+addr+PathPing, maxPong, &out)
+	return out, err
+}
+
 // NewLinks returns Links that ping the nodes that self has to watch, and publish the
 // result by gossip, together with alerts.
 func NewLinks(self string, store *state.Store, client *http.Client, g *gossip.Gossip, alerts func() []gossip.Alert) *Links {
 	return &Links{
 		Targets: func() []Target { return targets(self, store.Snapshot()) },
-		Ping: func(ctx context.Context, t Target) (out Pong, err error) {
-			err = wire.Get(ctx, client, "https://"+t.Addr+PathPing, maxPong, &out)
-			return out, err
-		},
-		Beat: g.SendHeartbeats, Every: g.ProbeEvery, Sparing: sparing,
+		Ping:    func(ctx context.Context, t Target) (Pong, error) { return Ping(ctx, client, t.Addr) },
+		Beat:    g.SendHeartbeats, Every: g.ProbeEvery, Sparing: sparing,
 		Publish: func(row []gossip.Link) { g.SetRow(row, alerts()) },
 	}
 }

@@ -138,8 +138,28 @@ type SetNodeStatus struct {
 	Why     string           `json:"why,omitempty"`
 	At      time.Time        `json:"at"`
 	Orphans bool             `json:"orphans,omitempty" level:"3"` // see model.Node
-	// IfSpare has the command refused by CheckSpare. Since the node has looked, another one may have left or lost its copy.
-	IfSpare bool `json:"ifSpare,omitempty" level:"10"`
+	// SpareAmong is set by RequireSpare, to the number of masters.
+	SpareAmong int `json:"spareAmong,omitempty" level:"10"`
+}
+
+// RequireSpare is for a node that leaves, and has found in s that the cluster does not need it. The command is then
+// refused by CheckSpare, and for a master if another one has left meanwhile: each may have counted on the images and the
+// vote of the other. Below protocol level 10 it does nothing.
+func (c *SetNodeStatus) RequireSpare(s *state.Snapshot) {
+	if ClusterLevel(s) >= levelSpareMasters {
+		c.SpareAmong = len(masters(s))
+	}
+}
+
+func (c *SetNodeStatus) checkSpare(s *state.Snapshot, n *model.Node) *model.Error {
+	switch {
+	case c.SpareAmong == 0:
+		return nil
+	case n.Role == model.RoleMaster && len(masters(s)) < c.SpareAmong:
+		return model.Errorf(model.CodeDenied, "this master has not left").Because("another one has at the same time, and they may have counted on each other").
+			Try("repeat the command; or leave unchecked: appliance leave --accept-risk=%s", RiskLoseVolumes)
+	}
+	return CheckSpare(s, c.Node, func(string) bool { return true })
 }
 
 // RiskLoseVolumes is what users write to overrule CheckSpare.
@@ -165,10 +185,8 @@ func (c *SetNodeStatus) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	if old.Status == c.Status {
 		return nil, nil
 	}
-	if c.IfSpare {
-		if err := CheckSpare(&tx.Snapshot, c.Node, func(string) bool { return true }); err != nil {
-			return nil, err
-		}
+	if err := c.checkSpare(&tx.Snapshot, old); err != nil {
+		return nil, err
 	}
 	n := *old
 	n.Status, n.StatusSince, n.StatusWhy, n.AwayAt = c.Status, c.At, c.Why, time.Time{}

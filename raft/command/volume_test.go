@@ -216,14 +216,14 @@ func TestLateCommandsSpareTheNextVolumeOfTheirName(t *testing.T) {
 	}
 }
 
-// Each of these commands was right for the state that its proposer had seen.
+// Each of these commands was right for the state that its proposer had seen. n3 has no copy of the volume, but has images.
 func TestMasterDoesNotLeaveWithTheOnlyCopy(t *testing.T) {
 	leave := func(node string) Command {
-		return &SetNodeStatus{Node: node, Status: model.NodeLeft, At: noon, IfSpare: true}
+		return &SetNodeStatus{Node: node, Status: model.NodeLeft, At: noon, SpareAmong: 3}
 	}
 	hand := &MoveVolume{Name: "data", Epoch: 1, Primary: "n2", InSync: []string{"n2"}, Handed: true}
 	drop := &MoveVolume{Name: "data", Epoch: 1, Primary: "n1", InSync: []string{"n1"}}
-	for _, pair := range [][]Command{{leave("n2"), leave("n1")}, {leave("n2"), hand}, {leave("n1"), drop}} {
+	for _, pair := range [][]Command{{leave("n2"), leave("n1")}, {leave("n2"), leave("n3")}, {leave("n2"), hand}, {leave("n1"), drop}} {
 		for range 2 {
 			_, do := ofMasters(t, levelSpareMasters)
 			do(&PutVolume{Volume: model.Volume{Name: "data", Primary: "n1", InSync: []string{"n1", "n2"}}})
