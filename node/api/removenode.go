@@ -55,19 +55,18 @@ func voteNeeded(code model.Code) *model.Error {
 			"to leave anyway: appliance leave --accept-risk=%s", RiskLoseVolumes)
 }
 
-// askMasters asks all other masters at the same time. The result waits for the answer of one, and may be called again.
+// askMasters asks all other masters at the same time, and returns who has answered.
 func (s *Server) askMasters(ctx context.Context) (answers func(node string) bool) {
 	if s.Answers == nil {
 		return s.Cluster.Alive
 	}
-	asked := map[string]func() bool{s.Cluster.Self(): func() bool { return true }}
+	var asking sync.WaitGroup
+	var answered sync.Map
 	for n := range state.Masters(s.Store.Snapshot()) {
-		if asked[n.ID] == nil {
-			asked[n.ID] = sync.OnceValue(func() bool { return s.Answers(ctx, n.ID) })
-			go asked[n.ID]() // ends with the request
-		}
+		asking.Go(func() { answered.Store(n.ID, n.ID == s.Cluster.Self() || s.Answers(ctx, n.ID)) })
 	}
-	return func(node string) bool { return asked[node] != nil && asked[node]() }
+	asking.Wait()
+	return func(node string) bool { yes, _ := answered.Load(node); return yes == true }
 }
 
 // mayRemove refuses to remove a node that is alive or that the cluster needs.
