@@ -86,13 +86,10 @@ func (w *writer) reportOutside(app string, spec *model.AppSpec) {
 
 // locate sets the instance, and adds volumes.
 func (h *hooked) locate(snap *state.Snapshot) {
-	h.in = nil
+	h.in = instance(snap, h.app)
 	for t := range state.Tasks.By(snap, "app", h.app) {
-		if t.Status.State != model.TaskRunning || t.Unreachable() {
+		if !runs(t) {
 			continue
-		}
-		if h.in == nil || t.Ready(false) && !h.in.Ready(false) {
-			h.in = t
 		}
 		for _, claim := range command.Claims(snap, t) {
 			if !slices.Contains(h.volumes, claim.Volume) {
@@ -100,6 +97,21 @@ func (h *hooked) locate(snap *state.Snapshot) {
 			}
 		}
 	}
+}
+
+// runs reports whether a task, which may be nil, runs on a node that is up.
+func runs(t *model.Task) bool {
+	return t != nil && t.Status.State == model.TaskRunning && !t.Unreachable()
+}
+
+// instance returns a task of an app that runs, if possible a ready one; or nil.
+func instance(snap *state.Snapshot, app string) (in *model.Task) {
+	for t := range state.Tasks.By(snap, "app", app) {
+		if runs(t) && (in == nil || t.Ready(false) && !in.Ready(false)) {
+			in = t
+		}
+	}
+	return in
 }
 
 // together returns the first app with all that volumes connect to it, their volumes, and the other apps. A volume's one
@@ -122,7 +134,7 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 	var tasks []string
 	for _, h := range apps {
 		if h.in != nil {
-			tasks = append(tasks, h.in.ID)
+			tasks = append(tasks, h.in.ID, h.app)
 		}
 	}
 	var held *hold
@@ -136,7 +148,11 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 	defer func() { // also if the backup ends here: an app that was frozen must go on, and not wait for one that is silent
 		var all sync.WaitGroup
 		for _, h := range prepared {
-			all.Go(func() { w.hook(context.WithoutCancel(ctx), "after", h.app, h.in, h.hooks.After, h.hooks.Limit()) })
+			if len(h.hooks.After) > 0 {
+				all.Go(func() {
+					w.hook("after", h.app, func() error { return w.after(context.WithoutCancel(ctx), h.app, h.in.ID, h.hooks) })
+				})
+			}
 		}
 		all.Wait()
 	}()
@@ -144,12 +160,14 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 		switch {
 		case h.in == nil && h.once:
 		case h.in == nil:
-			w.lack("before:"+h.app, errors.New("it has no running instance"))
+			w.lack("before:"+h.app, errNoInstance)
 		case refused != nil:
 			w.lack("before:"+h.app, refused)
 		default:
 			prepared = append(prepared, h)
-			w.hook(ctx, "before", h.app, h.in, h.hooks.Before, h.hooks.Limit())
+			if len(h.hooks.Before) > 0 {
+				w.hook("before", h.app, func() error { return w.run(ctx, h.in, h.hooks.Before, h.hooks.Limit()) })
+			}
 		}
 	}
 	for _, name := range volumes {
@@ -162,38 +180,31 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 	for _, h := range prepared {
 		if err := held.kept(); err != nil {
 			w.lack("before:"+h.app, err)
+		} else if len(h.hooks.Before) > 0 && len(h.hooks.After) > 0 && !runs(state.Tasks.Get(w.Store.Snapshot(), h.in.ID)) {
+			w.lack("before:"+h.app, errors.New("its instance has ended during the copy, so the app may not have stayed frozen"))
 		}
 	}
 	return nil
 }
 
-// hook runs a command in an instance. If that fails, the backup is incomplete, but goes on.
-func (w *writer) hook(ctx context.Context, when, app string, in *model.Task, args []string, limit time.Duration) {
-	if len(args) == 0 {
-		return
-	}
+// hook runs a command of an app. If that fails, the backup is incomplete, but goes on.
+func (w *writer) hook(when, app string, run func() error) {
 	w.hooks.Lock()
 	w.report(fmt.Sprintf("running the command %s the copy in %s", when, app))
 	w.hooks.Unlock()
-	if err := w.run(ctx, in, args, limit, when == "after"); err != nil {
+	if err := run(); err != nil {
 		w.hooks.Lock()
 		defer w.hooks.Unlock()
 		w.lack(when+":"+app, err)
 	}
 }
 
-// run runs a command in an instance; with insist again until its node answers.
-func (s *Service) run(ctx context.Context, in *model.Task, args []string, limit time.Duration, insist bool) error {
+// run runs a command in an instance.
+func (s *Service) run(ctx context.Context, in *model.Task, args []string, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var said restic.LastWords
 	code, err := s.Exec(ctx, in, args, &said)
-	for insist && ctx.Err() == nil && s.unreached(in, err) {
-		if sleep.For(ctx, time.Second) != nil {
-			return err
-		}
-		code, err = s.Exec(ctx, in, args, &said)
-	}
 	switch {
 	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return fmt.Errorf("it has not ended within %s (backup.timeout in the app file)", limit)
@@ -205,8 +216,39 @@ func (s *Service) run(ctx context.Context, in *model.Task, args []string, limit 
 	return fmt.Errorf("its exit code is %d: %s", code, &said)
 }
 
-// unreached reports whether err, of Exec, may only mean that the node of an instance did not answer.
-func (s *Service) unreached(in *model.Task, err error) bool {
-	now := state.Tasks.Get(s.Store.Snapshot(), in.ID)
-	return model.CodeOf(err) == model.CodeUnavailable && now != nil && now.Status.State == model.TaskRunning
+var errNoInstance = errors.New("it has no running instance")
+
+// after runs the command after the copy in the task that had the one before it, again until its node answers or the time is
+// over. If that task has ended or its node is down, it runs in another instance: the app may have stored in a volume that it
+// is frozen. A task on a node that is down may return, so it gets the command, too.
+func (s *Service) after(ctx context.Context, app, task string, hooks *model.BackupHooks) error {
+	ctx, cancel := context.WithTimeout(ctx, hooks.Limit())
+	defer cancel()
+	err, substituted := errNoInstance, false
+	// try reports whether its result stands. A failure does not if the instance is out of reach, ends, or is still starting.
+	try := func(in *model.Task) bool {
+		if err = s.run(ctx, in, hooks.After, hooks.Limit()); err == nil || sleep.For(ctx, time.Second) != nil { // for the news of its end
+			return true
+		}
+		snap := s.Store.Snapshot()
+		now, checked := state.Tasks.Get(snap, in.ID), len(specOf(snap, state.Apps.Get(snap, app)).Checks) > 0
+		return model.CodeOf(err) != model.CodeUnavailable && runs(now) && !now.Stop && (in.ID == task || now.Ready(checked))
+	}
+	for ctx.Err() == nil {
+		snap := s.Store.Snapshot()
+		own, other, a := state.Tasks.Get(snap, task), instance(snap, app), state.Apps.Get(snap, app)
+		switch {
+		case !runs(own) && !substituted && other != nil:
+			substituted = try(other)
+		case own != nil && own.Status.State == model.TaskRunning:
+			if try(own) {
+				return err
+			}
+		case substituted || a == nil || a.Instances == 0 || specOf(snap, a).Once:
+			return err
+		default:
+			_ = sleep.For(ctx, time.Second)
+		}
+	}
+	return err
 }

@@ -227,7 +227,7 @@ func TestErrorOfAHookHasTheEndOfItsOutput(t *testing.T) {
 		fmt.Fprintln(stderr, "no space")
 		return 3, nil
 	}}}
-	if got := fmt.Sprint(s.run(t.Context(), nil, nil, time.Minute, false)); !strings.HasSuffix(got, "table no space") || len(got) > 2000 {
+	if got := fmt.Sprint(s.run(t.Context(), nil, nil, time.Minute)); !strings.HasSuffix(got, "table no space") || len(got) > 2000 {
 		t.Errorf("%d bytes: %.50s", len(got), got)
 	}
 }

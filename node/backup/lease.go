@@ -14,9 +14,9 @@ import (
 	"appliance/raft/state"
 )
 
-// A backup holds hookLease from its commands before a copy to those after it. The holder is a random word, and the ids of
-// the tasks in which they run. So the cluster knows them if the master is lost, and no other backup lets an app go on that
-// this one has frozen, or replaces its dump.
+// A backup holds hookLease from its commands before a copy to those after it. The holder is a random word, and the id of
+// each task in which they run, followed by that of its app; older releases leave that out. So the cluster knows them if the
+// master is lost, and no other backup lets an app go on that this one has frozen, or replaces its dump.
 const (
 	hookLease    = "backup-hooks"
 	hookLeaseTTL = 15 * time.Second
@@ -124,19 +124,20 @@ func (s *Service) settle(ctx context.Context, snap *state.Snapshot) (released bo
 		return false
 	}
 	_, ids, _ := strings.Cut(lease.Holder, " ")
-	h, err := s.hold(ctx, strings.Fields(ids))
+	words := strings.Fields(ids)
+	h, err := s.hold(ctx, words)
 	if err != nil {
 		return false // another master does it, or the next attempt
 	}
 	var all sync.WaitGroup
-	for id := range strings.FieldsSeq(ids) {
-		t := state.Tasks.Get(snap, id)
-		if t == nil || t.Status.State != model.TaskRunning {
-			continue
+	for i, id := range words {
+		app := words[min(i+1, len(words)-1)]
+		if t := state.Tasks.Get(snap, id); t != nil {
+			app = t.App
 		}
-		if hooks := specOf(snap, state.Apps.Get(snap, t.App)).Backup; hooks != nil && len(hooks.After) > 0 {
+		if hooks := specOf(snap, state.Apps.Get(snap, app)).Backup; id != app && hooks != nil && len(hooks.After) > 0 {
 			all.Go(func() {
-				err := s.run(ctx, t, hooks.After, hooks.Limit(), true)
+				err := s.after(ctx, app, id, hooks)
 				s.Log.Warn("the master of a backup was lost, so this one has run the command after the copy", "task", id, "err", err)
 			})
 		}

@@ -179,7 +179,7 @@ func TestNothingIsFrozenThatTheClusterDoesNotKnowOf(t *testing.T) {
 
 func TestCommandThatTakesTooLong(t *testing.T) {
 	withFrozenApp(t, func(c *frozen) {
-		err := c.master("a").run(c.t.Context(), state.Tasks.Get(c.Store.Snapshot(), "db.1"), []string{"freeze"}, 2*time.Second, true)
+		err := c.master("a").run(c.t.Context(), state.Tasks.Get(c.Store.Snapshot(), "db.1"), []string{"freeze"}, 2*time.Second)
 		if err == nil || !strings.Contains(err.Error(), "within 2s (backup.timeout") {
 			t.Error(err)
 		}

@@ -1,0 +1,103 @@
+package backup
+
+import (
+	"context"
+	"io"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"appliance/raft/command"
+	"appliance/raft/model"
+	"appliance/raft/sleep"
+	"appliance/raft/state"
+)
+
+// byTask is master, with commands that are recorded by their task, and need one that runs. They fail while failing is set.
+func (c *frozen) byTask(failing *atomic.Bool) *member {
+	m := c.master("")
+	m.Exec = func(ctx context.Context, in *model.Task, args []string, _ io.Writer) (int, error) {
+		switch t := state.Tasks.Get(c.Store.Snapshot(), in.ID); {
+		case m.cut.Load() || t != nil && t.Unreachable():
+			return 0, model.Errorf(model.CodeUnavailable, "the node does not answer")
+		case !runs(t) || failing.Load():
+			return 1, nil
+		}
+		c.mu.Lock()
+		c.did = append(c.did, args[0]+" in "+in.ID)
+		c.mu.Unlock()
+		return 0, sleep.For(ctx, time.Minute)
+	}
+	return m
+}
+
+// An app may keep its maintenance mode in a volume, so that its next instance is frozen, too.
+func TestAfterOutlivesItsInstance(t *testing.T) {
+	const before, after = "without:before:/test/db", "without:after:/test/db"
+	var failing atomic.Bool
+	end := func(c *frozen) {
+		c.Observe("db.1", model.TaskFailed, nil)
+		c.Must(&command.ForgetTasks{Tasks: []string{"db.1"}})
+	}
+	for name, test := range map[string]func(*frozen, *member, func(...string)){
+		"a replacement comes later": func(c *frozen, _ *member, lacks func(...string)) {
+			end(c)
+			c.after(3 * time.Minute)
+			c.Run("db.2", "/test/db", "other")
+			c.after(2*time.Second, "thaw in db.2")
+			lacks(before)
+		},
+		"none comes": func(c *frozen, _ *member, lacks func(...string)) {
+			end(c)
+			lacks(before, after)
+		},
+		"the replacement is still starting": func(c *frozen, _ *member, lacks func(...string)) {
+			end(c)
+			failing.Store(true)
+			c.Run("db.2", "/test/db", "other")
+			c.Observe("db.2", model.TaskRunning, new(false))
+			c.after(3 * time.Minute)
+			failing.Store(false)
+			c.after(2*time.Second, "thaw in db.2")
+			lacks(before)
+		},
+		"it fails in a ready replacement": func(c *frozen, _ *member, lacks func(...string)) {
+			end(c)
+			failing.Store(true)
+			c.Run("db.2", "/test/db", "other")
+			c.after(2 * time.Minute)
+			failing.Store(false)
+			lacks(before, after)
+		},
+		"its node returns": func(c *frozen, _ *member, lacks func(...string)) {
+			c.Status("agent", model.NodeDown)
+			c.Run("db.2", "/test/db", "other")
+			c.after(3*time.Minute, "thaw in db.2")
+			c.Status("agent", model.NodeReady)
+			c.after(2*time.Second, "thaw in db.1")
+			lacks(before)
+		},
+		"the master is lost with it": func(c *frozen, m *member, lacks func(...string)) {
+			leader := c.byTask(&failing)
+			defer leader.lead()()
+			m.cut.Store(true)
+			end(c)
+			c.after(time.Minute)
+			c.Run("db.2", "/test/db", "other")
+			c.after(2*time.Second, "thaw in db.2")
+			lacks(before, after)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFrozenApp(t, func(c *frozen) {
+				c.Node("other", "10.0.0.10", model.RoleAgent)
+				c.Raise()
+				m := c.byTask(&failing)
+				lacks := m.backUp()
+				c.after(time.Second/2, "freeze in db.1")
+				test(c, m, lacks)
+				c.after(time.Hour)
+			})
+		})
+	}
+}
