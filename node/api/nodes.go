@@ -17,6 +17,10 @@ func (s *Server) drain(ctx context.Context, req *DrainRequest) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if n.Status == model.NodeLeft && !req.Drain {
+		return nil, model.Errorf(model.CodeConflict, "%s cannot run instances again", n.Name).Because("it has left the cluster").
+			Try("on that machine: appliance leave --accept-risk=%s, then appliance join", RiskLoseLocalData)
+	}
 	_, err = command.Do(ctx, s.Proposer, &command.SetNodeDrain{Node: n.ID, Drain: req.Drain, At: time.Now().UTC()})
 	return n, err
 }

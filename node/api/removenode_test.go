@@ -142,6 +142,16 @@ func TestLeaveWithTheOnlyCopy(t *testing.T) {
 	}
 }
 
+// An interrupted leave suggests to end the drain, and may have come further than its client knows.
+func TestDrainOfANodeThatHasLeftDoesNotEnd(t *testing.T) {
+	h := newFixture(t)
+	h.Status("ms1", model.NodeLeft)
+	var answer api.Failure
+	if h.call(t, "POST", "/drain", `{"node": "ms1"}`, &answer); answer.Error == nil || !strings.Contains(answer.Error.Fix, "appliance join") {
+		t.Error(answer.Error)
+	}
+}
+
 // onlyHere is a cluster in which no other master that answers has some image.
 type onlyHere struct{}
 
