@@ -46,7 +46,7 @@ const pingTime = 2 * time.Second
 // ping implements api.Server.Answers.
 func (n *Node) ping(ctx context.Context, node string) bool {
 	row := state.Nodes.Get(n.store.Snapshot(), node)
-	if row == nil {
+	if row == nil || n.checkup.Outdated(node) != "" {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, pingTime)

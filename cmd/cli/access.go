@@ -188,7 +188,7 @@ func (a *app) drainCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			var n model.Node
+			var n api.DrainedNode
 			if err := c.Post(cmd.Context(), "/drain", api.DrainRequest{Node: args[0], Drain: !off}, &n); err != nil {
 				return err
 			}
@@ -197,6 +197,9 @@ func (a *app) drainCmd() *cobra.Command {
 					p.Line("%s accepts instances again", n.Name)
 				} else {
 					p.Line("%s is draining; watch it with: appliance ps --node %s", n.Name, n.Name)
+				}
+				if len(n.Bound) > 0 {
+					p.Line("instances of %s have a local volume there, and cannot move: they wait until: appliance drain %s --off", strings.Join(n.Bound, ", "), n.Name)
 				}
 			})
 		},

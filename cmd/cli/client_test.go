@@ -13,6 +13,7 @@ import (
 	"net/http/httptest"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -118,6 +119,21 @@ func TestLeaveWaitsForInstances(t *testing.T) {
 				t.Errorf("it returned %d steps early", len(tasks)-want)
 			}
 		})
+	}
+}
+
+// Its instances have not moved, and the next answer might be a failure that keeps nobody.
+func TestLeaveEndsAtTheFirstRefusal(t *testing.T) {
+	var requests atomic.Int32
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if requests.Add(1) == 1 {
+			w.WriteHeader(http.StatusForbidden)
+			_ = json.NewEncoder(w).Encode(api.Failure{Error: model.Errorf(model.CodeDenied, "no").Try("--accept-risk=%s", api.RiskLoseVolumes)})
+		}
+	}))
+	t.Cleanup(srv.Close)
+	if err := (&app{errOut: io.Discard}).announceLeave(t.Context(), srv.URL, api.LeaveRequest{}); err == nil || requests.Load() != 1 {
+		t.Errorf("%d requests, %v", requests.Load(), err)
 	}
 }
 

@@ -314,7 +314,7 @@ func (a *app) leaveCmd() *cobra.Command {
 			if os.Geteuid() != 0 {
 				return model.Errorf(model.CodeDenied, "only root can do that").Try("run the command with sudo")
 			}
-			if err := a.announceLeave(cmd.Context(), api.LeaveRequest{LoseVolumes: risk == api.RiskLoseVolumes}); err != nil {
+			if err := a.announceLeave(cmd.Context(), "unix://"+DefaultSocket, api.LeaveRequest{LoseVolumes: risk == api.RiskLoseVolumes}); err != nil {
 				return err
 			}
 			if err := a.stopService(cmd.Context()); err != nil {
@@ -336,13 +336,16 @@ func (a *app) leaveCmd() *cobra.Command {
 // announceLeave moves the instances of this node elsewhere, and reports to the cluster
 // that it leaves. If the cluster cannot be reached, it detects the loss later. It returns
 // an error if ctx has ended, or the cluster needs this node's data.
-func (a *app) announceLeave(ctx context.Context, req api.LeaveRequest) error {
-	c, err := NewClient("unix://"+DefaultSocket, "")
+func (a *app) announceLeave(ctx context.Context, server string, req api.LeaveRequest) error {
+	c, err := NewClient(server, "")
 	if err == nil {
 		moved := moveInstances(ctx, c, req)
 		if ctx.Err() != nil {
 			return model.Errorf(model.CodePending, "this machine is still part of the cluster").Because("the command was interrupted").
 				Try("repeat it, or let the machine run instances again: appliance drain NODE --off")
+		}
+		if keepsNode(moved) { // a second request might pass, without a drain
+			return moved
 		}
 		if err = c.Post(ctx, "/leave", req, &struct{}{}); err == nil && moved != nil {
 			fmt.Fprintln(a.errOut, "note: the instances of this machine end before their successors start:", moved)

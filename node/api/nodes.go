@@ -12,6 +12,13 @@ import (
 	"appliance/raft/state"
 )
 
+// DrainedNode is the answer to a DrainRequest.
+type DrainedNode struct {
+	*model.Node
+	// Bound are the apps with an instance that cannot move, because of a local volume. It stops until the drain ends.
+	Bound []string `json:"bound,omitempty"`
+}
+
 func (s *Server) drain(ctx context.Context, req *DrainRequest) (any, error) {
 	n, err := s.nodeByName(req.Node)
 	if err != nil {
@@ -22,7 +29,16 @@ func (s *Server) drain(ctx context.Context, req *DrainRequest) (any, error) {
 			Try("on that machine: appliance leave --accept-risk=%s, then appliance join", RiskLoseLocalData)
 	}
 	_, err = command.Do(ctx, s.Proposer, &command.SetNodeDrain{Node: n.ID, Drain: req.Drain, At: time.Now().UTC()})
-	return n, err
+	out, snap := DrainedNode{Node: n}, s.Store.Snapshot()
+	local := func(c model.Claim) bool { v := state.Volumes.Get(snap, c.Volume); return v != nil && v.Local }
+	for t := range state.Tasks.By(snap, "node", n.ID) {
+		if req.Drain && t.Live() && slices.ContainsFunc(command.Claims(snap, t), local) {
+			out.Bound = append(out.Bound, t.App)
+		}
+	}
+	slices.Sort(out.Bound)
+	out.Bound = slices.Compact(out.Bound)
+	return out, err
 }
 
 func (s *Server) setNode(ctx context.Context, req *NodeRequest) (any, error) {

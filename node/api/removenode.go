@@ -19,12 +19,12 @@ const RiskLoseLocalData = "lose-local-data"
 // RiskLoseVolumes is RiskLoseLocalData for a node that leaves with the only complete copy of a volume or an image.
 const RiskLoseVolumes = command.RiskLoseVolumes
 
-// mayLeave refuses if the cluster would continue without the data of a volume or an image, or lose its majority. It
-// returns the state by which it has decided.
+// mayLeave refuses if the cluster would lose its majority, or continue without the data of an image or a volume. It
+// returns the state by which it has decided. A refusal names all that is at stake, since one word overrules all of it.
 func (s *Server) mayLeave(ctx context.Context) (*state.Snapshot, error) {
-	self, votes := s.Cluster.Self(), s.Cluster.Votes()
+	self := s.Cluster.Self()
 	current := sync.OnceValue(func() bool { return s.Cluster.Sync(ctx) == nil })
-	if slices.Contains(votes, self) && !current() && len(votes) > 1 { // after a start, the state is empty until then
+	if master := s.Pass == nil; master && !current() && !slices.Equal(s.Cluster.Votes(), []string{self}) { // after a start, the state is empty until then
 		return nil, model.Errorf(model.CodeDenied, "it is not known whether other masters have the data of this one").Because("it has no contact with a leader").
 			Try("start the others, and see: appliance status; or give the data up: appliance leave --accept-risk=%s", RiskLoseVolumes)
 	}
@@ -32,21 +32,32 @@ func (s *Server) mayLeave(ctx context.Context) (*state.Snapshot, error) {
 	if !state.HasOtherMaster(snap, self) {
 		return snap, nil // it ends with its last master
 	}
-	answers := s.askMasters(ctx)
+	var refusals []*model.Error
+	answers := s.askMasters(ctx, false)
+	switch there, rest, ok := s.majorityWithout(self, answers); {
+	case ok:
+	case rest == 0:
+		refusals = append(refusals, voteNeeded(model.CodeDenied).
+			Because("no other master votes: a new one does after some seconds, unless only one may (appliance autopilot set --max-voters 3)"))
+	default:
+		refusals = append(refusals, voteNeeded(model.CodeDenied).Because("%d other masters vote, and %d of them work, which is no majority", rest, there))
+	}
 	if err := command.CheckSpare(snap, self, func(id string) bool { return answers(id) && current() }); err != nil {
-		return nil, err
+		refusals = append(refusals, err)
 	}
-	if there, rest, ok := s.majorityWithout(self, answers); !ok {
-		return nil, voteNeeded(model.CodeDenied).Because("%d other masters vote, and %d of them answer, which is no majority", rest, there)
+	if s.Blobs != nil {
+		if err := s.Blobs.CheckSpare(ctx); err != nil {
+			refusals = append(refusals, model.Errorf(model.CodeDenied, "only this machine has some images").Because("the other masters are away or still copying them: %v", err).
+				Try("try again in a moment, and see: appliance doctor; or give them up: appliance leave --accept-risk=%s", RiskLoseVolumes))
+		}
 	}
-	if s.Blobs == nil {
+	if len(refusals) == 0 {
 		return snap, nil
 	}
-	if err := s.Blobs.CheckSpare(ctx); err != nil {
-		return nil, model.Errorf(model.CodeDenied, "only this machine has some images").Because("the other masters are away or still copying them: %v", err).
-			Try("try again in a moment, and see: appliance doctor; or give them up: appliance leave --accept-risk=%s", RiskLoseVolumes)
+	for _, other := range refusals[1:] {
+		refusals[0].What += ", and " + other.What
 	}
-	return snap, nil
+	return nil, refusals[0]
 }
 
 func voteNeeded(code model.Code) *model.Error {
@@ -55,15 +66,18 @@ func voteNeeded(code model.Code) *model.Error {
 			"to leave anyway: appliance leave --accept-risk=%s", RiskLoseVolumes)
 }
 
-// askMasters asks all other masters at the same time, and returns who has answered.
-func (s *Server) askMasters(ctx context.Context) (answers func(node string) bool) {
+// askMasters asks all other masters at the same time, and returns who has answered. Those that have left are asked only
+// with left: they may still vote, but can stop at any moment.
+func (s *Server) askMasters(ctx context.Context, left bool) (answers func(node string) bool) {
 	if s.Answers == nil {
 		return s.Cluster.Alive
 	}
 	var asking sync.WaitGroup
 	var answered sync.Map
-	for n := range state.Masters(s.Store.Snapshot()) {
-		asking.Go(func() { answered.Store(n.ID, n.ID == s.Cluster.Self() || s.Answers(ctx, n.ID)) })
+	for n := range state.Nodes.All(s.Store.Snapshot()) {
+		if n.Role == model.RoleMaster && (left || n.Status != model.NodeLeft) {
+			asking.Go(func() { answered.Store(n.ID, n.ID == s.Cluster.Self() || s.Answers(ctx, n.ID)) })
+		}
 	}
 	asking.Wait()
 	return func(node string) bool { yes, _ := answered.Load(node); return yes == true }
@@ -81,7 +95,7 @@ func (s *Server) mayRemove(ctx context.Context, n *model.Node, risk string) erro
 		return model.Errorf(model.CodeConflict, "node %s is not down yet", n.Name).Because("it does not answer, but may come back").
 			Try("try again when its status is down, 5 minutes after its service was stopped: appliance nodes")
 	}
-	if there, rest, ok := s.majorityWithout(n.ID, s.askMasters(ctx)); !ok {
+	if there, rest, ok := s.majorityWithout(n.ID, s.askMasters(ctx, true)); !ok {
 		return model.Errorf(model.CodeConflict, "master %s cannot be removed now", n.Name).
 			Because("only %d of the %d remaining masters answer, which is no majority", there, rest).
 			Try("start the others first; if they are lost for ever, continue with one that is left: appliance recover --plan")
@@ -149,7 +163,7 @@ func (s *Server) awaitVoteEnded(ctx context.Context) error {
 		if sleep.For(wait, askEvery) == nil {
 			continue
 		}
-		if there, rest, _ := s.majorityWithout(self, s.askMasters(ctx)); there <= (rest+1)/2 {
+		if there, rest, _ := s.majorityWithout(self, s.askMasters(ctx, false)); there <= (rest+1)/2 {
 			return voteNeeded(model.CodeConflict).Because("it may have left, but still votes: no other master has been able to take over")
 		}
 		break

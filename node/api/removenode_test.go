@@ -220,10 +220,68 @@ func TestLeaveEndsAfterTheVote(t *testing.T) {
 // A master that has just started knows neither the other masters nor its volumes.
 func TestMasterWithoutALeaderStays(t *testing.T) {
 	h := newFixture(t)
-	h.server.Cluster, h.noSync = electorate{cluster: cluster{h}}, errors.New("no leader")
+	h.noSync = errors.New("no leader")
+	for role, c := range map[string]api.Cluster{"voter": electorate{cluster: cluster{h}}, "standby": lateRemoval{cluster: cluster{h}}} {
+		var answer api.Failure
+		h.server.Cluster = c
+		if h.call(t, "POST", "/leave", `{}`, &answer); answer.Error == nil || !strings.Contains(answer.Error.Fix, api.RiskLoseVolumes) {
+			t.Error(role, answer.Error)
+		}
+	}
+}
+
+// Who gives a volume up overrules all checks, so the refusal must name the others, too.
+func TestLeaveNamesAllThatIsAtStake(t *testing.T) {
+	h := newFixture(t)
+	h.Node("mm2", "192.0.2.2", model.RoleMaster)
+	h.Node("mm3", "192.0.2.3", model.RoleMaster)
+	h.Must(&command.PutVolume{Volume: model.Volume{Name: "db", Local: true, Primary: "id-mm1", InSync: []string{"id-mm1"}}})
+	for _, c := range []struct {
+		away, says string
+		images     api.Blobs
+	}{
+		{"id-mm3", "stop without this master, and only this machine has the latest data of volume db, and only this machine has some images", onlyHere{}},
+		{"", "volumes rm db", nil},
+	} {
+		var answer api.Failure
+		h.server.Cluster, h.server.Blobs = electorate{cluster{h}, c.away}, c.images
+		if h.call(t, "POST", "/leave", `{}`, &answer); answer.Error == nil || !strings.Contains(answer.Error.Error(), c.says) {
+			t.Errorf("%v, want %q", answer.Error, c.says)
+		}
+	}
+}
+
+// threeVoters keep their votes.
+type threeVoters struct{ cluster }
+
+func (threeVoters) Votes() []string { return []string{"id-mm1", "id-mm2", "id-mm3"} }
+
+// The vote of one that has left cannot end before that of a lost one.
+func TestLostMasterIsRemovedWithTheVoteOfOneThatHasLeft(t *testing.T) {
+	h := newFixture(t)
+	h.Node("mm2", "192.0.2.2", model.RoleMaster)
+	h.Node("mm3", "192.0.2.3", model.RoleMaster)
+	h.Status("mm2", model.NodeLeft)
+	down(h, "mm3")
+	h.server.Cluster = threeVoters{cluster{h}}
+	h.server.Answers = func(_ context.Context, node string) bool { return node != "id-mm3" }
 	var answer api.Failure
-	if h.call(t, "POST", "/leave", `{}`, &answer); answer.Error == nil || !strings.Contains(answer.Error.Fix, api.RiskLoseVolumes) {
+	if h.call(t, "DELETE", "/nodes/mm3", "", &answer); answer.Error != nil {
 		t.Error(answer.Error)
+	}
+}
+
+func TestDrainNamesAppsThatCannotMove(t *testing.T) {
+	h := newFixture(t)
+	h.Raise()
+	for app, local := range map[string]bool{"db": true, "web": false} {
+		h.Must(&command.PutVolume{Volume: model.Volume{Name: app, Local: local, Primary: "id-ms1"}})
+		h.Deploy(model.AppSpec{ID: "/test/" + app, Instances: 1, Explicit: true, Volumes: []model.VolumeMount{{Name: app, Path: "/data", Local: local}}})
+		h.Run(app+".1", "/test/"+app, "ms1")
+	}
+	var answer api.DrainedNode
+	if h.call(t, "POST", "/drain", `{"node": "ms1", "drain": true}`, &answer); !slices.Equal(answer.Bound, []string{"/test/db"}) || answer.Name != "ms1" {
+		t.Errorf("%+v", answer)
 	}
 }
 

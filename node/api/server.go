@@ -109,7 +109,7 @@ type Server struct {
 	// Paused waits for the pause of an app or a project, see ingress.Drains.Paused; nil: nothing waits.
 	Paused func(ctx context.Context, app string, wait time.Duration) (requests int64, unconfirmed []string)
 	// Answers asks a node directly, for a few seconds at most. Cluster.Alive is seconds late, and true for a node that was
-	// not met since the start. nil: that must do.
+	// not met since the start. A master that answers but cannot follow the log does not count. nil: Alive must do.
 	Answers func(ctx context.Context, node string) bool
 	// CheckVIP returns an error if this master could not hold an address; nil: any is possible.
 	CheckVIP func(address string) error

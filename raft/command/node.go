@@ -172,9 +172,12 @@ func CheckSpare(s *state.Snapshot, node string, counts func(node string) bool) *
 	if len(only) == 0 || !state.HasOtherMaster(s, node) {
 		return nil
 	}
+	why, fix := "the other masters are away or still copying it", "wait until another master has a complete copy: appliance volumes"
+	if i := slices.IndexFunc(only, func(name string) bool { return state.Volumes.Get(s, name).Local }); i >= 0 {
+		why, fix = only[i]+" is local, and gets no copies", "save what you need of it, stop its app, and remove it: appliance volumes rm "+only[i]
+	}
 	return model.Errorf(model.CodeDenied, "only this machine has the latest data of volume %s", strings.Join(only, ", ")).
-		Because("it is local, or the other masters are away or still copying it").
-		Try("wait until another master has a complete copy: appliance volumes; or give the data up: appliance leave --accept-risk=%s", RiskLoseVolumes)
+		Because("%s", why).Try("%s; or give the data up: appliance leave --accept-risk=%s", fix, RiskLoseVolumes)
 }
 
 func (c *SetNodeStatus) apply(tx *state.Tx, index uint64) (any, *model.Error) {

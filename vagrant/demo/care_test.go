@@ -174,6 +174,7 @@ func TestFullMaster(t *testing.T) {
 		}
 		return nil
 	})
+	c.refuses("would stop without this master", "lab", "exec", c.leader(), "--", "appliance", "leave", "--accept-risk=lose-local-data")
 	c.must("chaos", "heal", "--dir", c.o.Dir)
 	c.volume("old")
 }
