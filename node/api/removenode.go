@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"sync"
@@ -23,10 +24,14 @@ const RiskLoseVolumes = command.RiskLoseVolumes
 // returns the state by which it has decided. A refusal names all that is at stake, since one word overrules all of it.
 func (s *Server) mayLeave(ctx context.Context) (*state.Snapshot, error) {
 	self := s.Cluster.Self()
-	current := sync.OnceValue(func() bool { return s.Cluster.Sync(ctx) == nil })
-	if master := s.Pass == nil; master && !current() && !slices.Equal(s.Cluster.Votes(), []string{self}) { // after a start, the state is empty until then
-		return nil, model.Errorf(model.CodeDenied, "it is not known whether other masters have the data of this one").Because("it has no contact with a leader").
-			Try("start the others, and see: appliance status; or give the data up: appliance leave --accept-risk=%s", RiskLoseVolumes)
+	outdated := sync.OnceValue(func() error { return s.Cluster.Sync(ctx) })
+	if master := s.Pass == nil; master && outdated() != nil && !slices.Equal(s.Cluster.Votes(), []string{self}) { // after a start, the state is empty until then
+		why := outdated().Error()
+		if e, ok := errors.AsType[*model.Error](outdated()); ok {
+			why = e.Why // its advice is for other commands
+		}
+		return nil, model.Errorf(model.CodeDenied, "it is not known whether other masters have the data of this one").Because("%s", why).
+			Try("see what is wrong: appliance doctor; or give the data up: appliance leave --accept-risk=%s", RiskLoseVolumes)
 	}
 	snap := s.Store.Snapshot()
 	if !state.HasOtherMaster(snap, self) {
@@ -42,7 +47,7 @@ func (s *Server) mayLeave(ctx context.Context) (*state.Snapshot, error) {
 	default:
 		refusals = append(refusals, voteNeeded(model.CodeDenied).Because("%d other masters vote, and %d of them work, which is no majority", rest, there))
 	}
-	if err := command.CheckSpare(snap, self, func(id string) bool { return answers(id) && current() }); err != nil {
+	if err := command.CheckSpare(snap, self, func(id string) bool { return answers(id) && outdated() == nil }); err != nil {
 		refusals = append(refusals, err)
 	}
 	if s.Blobs != nil {
