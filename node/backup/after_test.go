@@ -77,6 +77,30 @@ func TestAfterOutlivesItsInstance(t *testing.T) {
 			c.after(2*time.Second, "thaw in db.1")
 			lacks(before)
 		},
+		"its node stays away": func(c *frozen, _ *member, lacks func(...string)) {
+			c.Status("agent", model.NodeDown)
+			c.Run("db.2", "/test/db", "other")
+			c.after(3*time.Minute, "thaw in db.2")
+			lacks(before)
+		},
+		"it is still stopping": func(c *frozen, _ *member, lacks func(...string)) {
+			c.Stop("db.1")
+			c.Run("db.2", "/test/db", "other")
+			c.after(time.Minute, "thaw in db.1")
+			lacks(before)
+		},
+		"another instance has other volumes": func(c *frozen, m *member, lacks func(...string)) {
+			c.Deploy(model.AppSpec{ID: "/test/db", Instances: 2, Volumes: []model.VolumeMount{{Name: "db-{instance}", Path: "/data"}}, Backup: freezing})
+			defer c.byTask(&failing).lead()()
+			m.cut.Store(true)
+			end(c)
+			c.Must(&command.CreateTasks{Tasks: []model.Task{{ID: "db.b", App: "/test/db", Release: 1, Instance: 1}}})
+			c.Run("db.b", "/test/db", "other")
+			c.after(3 * time.Minute)
+			c.Run("db.2", "/test/db", "other")
+			c.after(2*time.Second, "thaw in db.2")
+			lacks(before, after)
+		},
 		"the master is lost with it": func(c *frozen, m *member, lacks func(...string)) {
 			leader := c.byTask(&failing)
 			defer leader.lead()()

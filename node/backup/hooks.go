@@ -86,7 +86,7 @@ func (w *writer) reportOutside(app string, spec *model.AppSpec) {
 
 // locate sets the instance, and adds volumes.
 func (h *hooked) locate(snap *state.Snapshot) {
-	h.in = instance(snap, h.app)
+	h.in = instance(snap, h.app, runs)
 	for t := range state.Tasks.By(snap, "app", h.app) {
 		if !runs(t) {
 			continue
@@ -104,10 +104,13 @@ func runs(t *model.Task) bool {
 	return t != nil && t.Status.State == model.TaskRunning && !t.Unreachable()
 }
 
-// instance returns a task of an app that runs, if possible a ready one; or nil.
-func instance(snap *state.Snapshot, app string) (in *model.Task) {
+// stays is runs for a task that has not been told to stop.
+func stays(t *model.Task) bool { return runs(t) && !t.Stop }
+
+// instance returns a task of an app that runs and fits, if possible a ready one; or nil.
+func instance(snap *state.Snapshot, app string, fits func(*model.Task) bool) (in *model.Task) {
 	for t := range state.Tasks.By(snap, "app", app) {
-		if runs(t) && (in == nil || t.Ready(false) && !in.Ready(false)) {
+		if runs(t) && fits(t) && (in == nil || t.Ready(false) && !in.Ready(false)) {
 			in = t
 		}
 	}
@@ -134,7 +137,7 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 	var tasks []string
 	for _, h := range apps {
 		if h.in != nil {
-			tasks = append(tasks, h.in.ID, h.app)
+			tasks = append(tasks, wordsFor(h.in)...)
 		}
 	}
 	var held *hold
@@ -150,7 +153,7 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 		for _, h := range prepared {
 			if len(h.hooks.After) > 0 {
 				all.Go(func() {
-					w.hook("after", h.app, func() error { return w.after(context.WithoutCancel(ctx), h.app, h.in.ID, h.hooks) })
+					w.hook("after", h.app, func() error { return w.after(context.WithoutCancel(ctx), h.in, h.hooks) })
 				})
 			}
 		}
@@ -180,8 +183,8 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 	for _, h := range prepared {
 		if err := held.kept(); err != nil {
 			w.lack("before:"+h.app, err)
-		} else if len(h.hooks.Before) > 0 && len(h.hooks.After) > 0 && !runs(state.Tasks.Get(w.Store.Snapshot(), h.in.ID)) {
-			w.lack("before:"+h.app, errors.New("its instance has ended during the copy, so the app may not have stayed frozen"))
+		} else if len(h.hooks.Before) > 0 && len(h.hooks.After) > 0 && !stays(state.Tasks.Get(w.Store.Snapshot(), h.in.ID)) {
+			w.lack("before:"+h.app, errors.New("its instance was stopped or lost during the copy, so the app may not have stayed frozen"))
 		}
 	}
 	return nil
@@ -218,12 +221,13 @@ func (s *Service) run(ctx context.Context, in *model.Task, args []string, limit 
 
 var errNoInstance = errors.New("it has no running instance")
 
-// after runs the command after the copy in the task that had the one before it, again until its node answers or the time is
-// over. If that task has ended or its node is down, it runs in another instance: the app may have stored in a volume that it
-// is frozen. A task on a node that is down may return, so it gets the command, too.
-func (s *Service) after(ctx context.Context, app, task string, hooks *model.BackupHooks) error {
-	ctx, cancel := context.WithTimeout(ctx, hooks.Limit())
-	defer cancel()
+// afterTime is how long the command after the copy waits for an instance, and is repeated.
+const afterTime = 10 * time.Minute
+
+// after runs the command after the copy in the task that had the one before it, again until its node answers. If that task
+// has ended or its node is down, it runs in a substitute: the app may have stored in a volume that it is frozen. A task on a
+// node that is down may return, so it gets the command, too. Of first, only ID, App and Instance are used.
+func (s *Service) after(ctx context.Context, first *model.Task, hooks *model.BackupHooks) error {
 	err, substituted := errNoInstance, false
 	// try reports whether its result stands. A failure does not if the instance is out of reach, ends, or is still starting.
 	try := func(in *model.Task) bool {
@@ -231,24 +235,30 @@ func (s *Service) after(ctx context.Context, app, task string, hooks *model.Back
 			return true
 		}
 		snap := s.Store.Snapshot()
-		now, checked := state.Tasks.Get(snap, in.ID), len(specOf(snap, state.Apps.Get(snap, app)).Checks) > 0
-		return model.CodeOf(err) != model.CodeUnavailable && runs(now) && !now.Stop && (in.ID == task || now.Ready(checked))
+		now, checked := state.Tasks.Get(snap, in.ID), len(specOf(snap, state.Apps.Get(snap, first.App)).Checks) > 0
+		return model.CodeOf(err) != model.CodeUnavailable && stays(now) && (in.ID == first.ID || now.Ready(checked))
 	}
-	for ctx.Err() == nil {
+	for end := time.Now().Add(afterTime); ctx.Err() == nil && time.Now().Before(end); {
 		snap := s.Store.Snapshot()
-		own, other, a := state.Tasks.Get(snap, task), instance(snap, app), state.Apps.Get(snap, app)
+		own, other, a := state.Tasks.Get(snap, first.ID), substitute(snap, first), state.Apps.Get(snap, first.App)
 		switch {
-		case !runs(own) && !substituted && other != nil:
-			substituted = try(other)
-		case own != nil && own.Status.State == model.TaskRunning:
+		case runs(own):
 			if try(own) {
 				return err
 			}
-		case substituted || a == nil || a.Instances == 0 || specOf(snap, a).Once:
-			return err
-		default:
+		case !substituted && other != nil:
+			substituted = try(other)
+		case own != nil && own.Unreachable() || !substituted && a != nil && a.Instances > 0 && !specOf(snap, a).Once:
 			_ = sleep.For(ctx, time.Second)
+		default:
+			return err
 		}
 	}
 	return err
+}
+
+// substitute returns another instance that runs with the volumes of a task, or nil.
+func substitute(snap *state.Snapshot, of *model.Task) *model.Task {
+	numbered := slices.ContainsFunc(specOf(snap, state.Apps.Get(snap, of.App)).Volumes, model.VolumeMount.PerInstance)
+	return instance(snap, of.App, func(t *model.Task) bool { return t.ID != of.ID && (!numbered || t.Instance == of.Instance) })
 }

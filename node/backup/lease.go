@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -14,13 +15,32 @@ import (
 	"appliance/raft/state"
 )
 
-// A backup holds hookLease from its commands before a copy to those after it. The holder is a random word, and the id of
-// each task in which they run, followed by that of its app; older releases leave that out. So the cluster knows them if the
-// master is lost, and no other backup lets an app go on that this one has frozen, or replaces its dump.
+// A backup holds hookLease from its commands before a copy to those after it. The holder is a random word, and the tasks
+// in which they run (wordsFor). So the cluster knows them if the master is lost, and no other backup lets an app go on that
+// this one has frozen, or replaces its dump.
 const (
 	hookLease    = "backup-hooks"
 	hookLeaseTTL = 15 * time.Second
 )
+
+// wordsFor returns the words for a task: its id, and APP#INSTANCE, since the state may have forgotten it when they are read.
+// Older releases write only the first, and take the second for an unknown task.
+func wordsFor(t *model.Task) []string { return []string{t.ID, t.App + "#" + strconv.Itoa(t.Instance)} }
+
+// tasksOf returns the tasks for words of wordsFor. Those that the state has forgotten have only ID, App and Instance.
+func tasksOf(snap *state.Snapshot, words []string) (tasks []*model.Task) {
+	for i, id := range words {
+		if t := state.Tasks.Get(snap, id); t != nil {
+			tasks = append(tasks, t)
+		} else if i+1 < len(words) {
+			app, number, _ := strings.Cut(words[i+1], "#")
+			if instance, err := strconv.Atoi(number); err == nil {
+				tasks = append(tasks, &model.Task{ID: id, App: app, Instance: instance})
+			}
+		}
+	}
+	return tasks
+}
 
 // hold is hookLease while it is extended.
 type hold struct {
@@ -130,15 +150,11 @@ func (s *Service) settle(ctx context.Context, snap *state.Snapshot) (released bo
 		return false // another master does it, or the next attempt
 	}
 	var all sync.WaitGroup
-	for i, id := range words {
-		app := words[min(i+1, len(words)-1)]
-		if t := state.Tasks.Get(snap, id); t != nil {
-			app = t.App
-		}
-		if hooks := specOf(snap, state.Apps.Get(snap, app)).Backup; id != app && hooks != nil && len(hooks.After) > 0 {
+	for _, t := range tasksOf(snap, words) {
+		if hooks := specOf(snap, state.Apps.Get(snap, t.App)).Backup; hooks != nil && len(hooks.After) > 0 {
 			all.Go(func() {
-				err := s.after(ctx, app, id, hooks)
-				s.Log.Warn("the master of a backup was lost, so this one has run the command after the copy", "task", id, "err", err)
+				err := s.after(ctx, t, hooks)
+				s.Log.Warn("the master of a backup was lost, so this one has run the command after the copy", "task", t.ID, "err", err)
 			})
 		}
 	}

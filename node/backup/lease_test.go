@@ -36,11 +36,13 @@ type member struct {
 	cut     atomic.Bool
 }
 
+var freezing = &model.BackupHooks{Before: []string{"freeze"}, After: []string{"thaw"}, Timeout: model.Duration(90 * time.Second)}
+
 func withFrozenApp(t *testing.T, test func(*frozen)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &frozen{Cluster: commandtest.New(), t: t}
 		c.Node("agent", "10.0.0.9", model.RoleAgent)
-		c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Backup: &model.BackupHooks{Before: []string{"freeze"}, After: []string{"thaw"}}})
+		c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Backup: freezing})
 		c.Run("db.1", "/test/db", "agent")
 		test(c)
 	})
