@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"appliance/node/config"
+	"appliance/node/recovery"
 	"appliance/raft/command"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
@@ -34,8 +35,7 @@ func (n *Node) announce(ctx context.Context) error {
 			n.awaitLevel(ctx, config.LevelApps)
 			continue
 		case errors.As(err, &e) && e.Code == model.CodeNotFound && !founding && n.expelled(ctx):
-			return model.Errorf(model.CodeDenied, "this node is not a member of the cluster any more").Because("%v", err).
-				Try("to join again: appliance leave --accept-risk=lose-local-data, then appliance join")
+			return recovery.Removed(err.Error())
 		}
 		sleep.For(ctx, 500*time.Millisecond)
 	}

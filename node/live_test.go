@@ -39,6 +39,7 @@ type live struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	parts  sync.WaitGroup
+	ended  func(part string, err error)
 }
 
 var lives atomic.Uint32 // number of addresses in use
@@ -86,6 +87,12 @@ func (l *live) admit(name string, role model.Role) config.Config {
 // listens.
 func start(t *testing.T, c config.Config) *live {
 	t.Helper()
+	return startUntil(t, c, func(part string, err error) { t.Errorf("%s: %s ended: %v", c.Name, part, err) })
+}
+
+// startUntil is start for a node whose parts may end.
+func startUntil(t *testing.T, c config.Config, ended func(part string, err error)) *live {
+	t.Helper()
 	c, err := config.Load(c.Data, c.Run)
 	if err != nil {
 		t.Fatal(err)
@@ -94,7 +101,7 @@ func start(t *testing.T, c config.Config) *live {
 	if os.Getenv("NODE_TEST_LOG") != "" {
 		log = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("host", c.Name)
 	}
-	l := &live{t: t}
+	l := &live{t: t, ended: ended}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	n := &Node{cfg: c, version: "v1", log: log, done: l.ctx.Done(), watchdogs: health.NewWatchdogs(log), started: time.Now(),
 		inherited: make(chan struct{}), sockets: new(lb.Sockets),
@@ -123,7 +130,7 @@ func start(t *testing.T, c config.Config) *live {
 func (l *live) run(p part) {
 	l.parts.Go(func() {
 		if err := p.run(l.ctx); l.ctx.Err() == nil {
-			l.t.Errorf("%s: %s ended: %v", l.cfg.Name, p.name, err)
+			l.ended(p.name, err)
 		}
 	})
 }

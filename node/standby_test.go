@@ -14,6 +14,7 @@ import (
 
 	"appliance/node/api"
 	"appliance/raft/autopilot"
+	"appliance/raft/command"
 	"appliance/raft/model"
 )
 
@@ -200,3 +201,23 @@ func (w *writer) seenBy(l *live) bool {
 }
 
 func (w *writer) stop() { w.cancel(); w.done.Wait() }
+
+// No leader will ever talk to it, and its doctor would advise a recovery.
+func TestRemovedMasterIsToldSo(t *testing.T) {
+	t.Parallel()
+	a := found(t)
+	b := start(t, a.admit("mm2", model.RoleMaster)).listen()
+	c := start(t, a.admit("mm3", model.RoleMaster)).listen()
+	c.votes("mm1 mm2 mm3", "")
+	c.stop()
+	a.until("mm3 is removed", func() bool {
+		_, _ = command.Do(t.Context(), a.proposer, &command.RemoveNode{Node: c.cfg.ID, At: time.Now()})
+		return len(a.voters()) == 2 && len(b.voters()) == 2
+	})
+	var said atomic.Value
+	c = startUntil(t, c.cfg, func(_ string, err error) { said.Store(fmt.Sprint(err)) }).listen()
+	c.until("it ends", func() bool { return said.Load() != nil })
+	if !strings.Contains(said.Load().(string), "not a member") {
+		t.Error(said.Load())
+	}
+}

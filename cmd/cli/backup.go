@@ -144,7 +144,7 @@ func incomplete(b backup.Backup) error {
 		return nil
 	}
 	return model.Errorf(model.CodeUnavailable, "the backup is not complete").Because("%s", b.Flaws()).
-		Try("see what is wrong with appliance doctor, then make another")
+		Try("see what is wrong with appliance doctor, then make another%s", b.Advice())
 }
 
 func (a *app) backupListCmd() *cobra.Command {

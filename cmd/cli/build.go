@@ -85,7 +85,7 @@ Defaults for fields that the app part leaves out (0 does not mean "default"):
                              "never: true" instead waits for the node
   backup:                  when "appliance backup" copies the app's volumes:
     before: [COMMAND, ...]   runs in an instance before, such as a dump
-    after: [COMMAND, ...]    runs there afterwards, also after a failure
+    after: [COMMAND, ...]    runs there or in its replacement, also after a failure
     timeout: 10m             time limit for each
   once: false              true: an instance that has exited with 0 is done
   container:               settings as in "docker run": readOnly, init,

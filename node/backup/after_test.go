@@ -3,6 +3,8 @@ package backup
 import (
 	"context"
 	"io"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -100,6 +102,16 @@ func TestAfterOutlivesItsInstance(t *testing.T) {
 			c.Run("db.2", "/test/db", "other")
 			c.after(2*time.Second, "thaw in db.2")
 			lacks(before, after)
+		},
+		"the master is lost, and none comes": func(c *frozen, m *member, lacks func(...string)) {
+			defer c.byTask(&failing).lead()()
+			m.cut.Store(true)
+			end(c)
+			c.after(afterTime + time.Minute)
+			lacks(before, after)
+			if all := slices.Collect(state.Clusters.All(c.Store.Snapshot())); !strings.Contains(all[0].BackupFailed, "/test/db may still be frozen") {
+				c.t.Errorf("the doctor is told %q", all[0].BackupFailed)
+			}
 		},
 		"the master is lost with it": func(c *frozen, m *member, lacks func(...string)) {
 			leader := c.byTask(&failing)

@@ -115,6 +115,16 @@ func (b Backup) Flaws() string {
 	return strings.Join(out, "; ")
 }
 
+// Advice says what to do at once about a backup that was just made, to be appended to a sentence; "" if nothing.
+func (b Backup) Advice() (text string) {
+	for _, part := range b.Missing {
+		if app, ok := strings.CutPrefix(part, "after:"); ok {
+			text += "; " + stillFrozen(app)
+		}
+	}
+	return text
+}
+
 // clusterPath is the only path of a backup: the id of its cluster. Unlike the name of the program, all versions of
 // restic keep that when they copy or tag a snapshot.
 var clusterPath = regexp.MustCompile(`^/n[a-z2-7]{16}$`)
@@ -194,7 +204,7 @@ func (s *Service) Create(ctx context.Context, p Place, keep int, report func(str
 	case err != nil:
 		s.failed(ctx, p, b, err.Error())
 	case b.Flaws() != "":
-		s.failed(ctx, p, b, "the last one is not complete: "+b.Flaws()+" (the log of the master that made it says why)") // what a hook prints may be secret
+		s.failed(ctx, p, b, "the last one is not complete: "+b.Flaws()+" (the log of the master that made it says why)"+b.Advice()) // what a hook prints may be secret
 	}
 	return b, err
 }
@@ -424,7 +434,9 @@ func (w *writer) tolerate(ctx context.Context, what string, err error) error {
 func (w *writer) lack(what string, err error) {
 	w.Log.Warn("a backup lacks a part", "part", what, "err", err)
 	w.report(fmt.Sprintf("%s has failed: %v", what, err))
-	w.tags = append(w.tags, missingTag+what)
+	if !slices.Contains(w.tags, missingTag+what) {
+		w.tags = append(w.tags, missingTag+what)
+	}
 }
 
 func (w *writer) state(ctx context.Context, snap *state.Snapshot, now time.Time) error {

@@ -221,6 +221,11 @@ func (s *Service) run(ctx context.Context, in *model.Task, args []string, limit 
 
 var errNoInstance = errors.New("it has no running instance")
 
+// stillFrozen is the advice for an app in which the command after the copy has failed.
+func stillFrozen(app string) string {
+	return app + " may still be frozen: when it has an instance, run its backup.after yourself, with appliance exec"
+}
+
 // afterTime is how long the command after the copy waits for an instance, and is repeated.
 const afterTime = 10 * time.Minute
 

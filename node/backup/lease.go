@@ -153,8 +153,12 @@ func (s *Service) settle(ctx context.Context, snap *state.Snapshot) (released bo
 	for _, t := range tasksOf(snap, words) {
 		if hooks := specOf(snap, state.Apps.Get(snap, t.App)).Backup; hooks != nil && len(hooks.After) > 0 {
 			all.Go(func() {
-				err := s.after(ctx, t, hooks)
-				s.Log.Warn("the master of a backup was lost, so this one has run the command after the copy", "task", t.ID, "err", err)
+				if err := s.after(ctx, t, hooks); err == nil {
+					s.Log.Warn("the master of a backup was lost, so this one has run the command after the copy", "app", t.App)
+				} else if ctx.Err() == nil {
+					s.Log.Warn("the master of a backup was lost, and the command after the copy has failed on this one", "app", t.App, "err", err)
+					s.record(ctx, &command.RecordBackup{At: time.Now().UTC(), Where: "progress", Failed: "its master was lost; " + stillFrozen(t.App)})
+				}
 			})
 		}
 	}

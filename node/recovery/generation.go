@@ -102,13 +102,14 @@ func (r *Service) Join(ctx context.Context, c core.Core, p command.Proposer) err
 	if err := r.checkGeneration(ctx); err != nil {
 		return err
 	}
+	r.RPC.HandleFunc("GET "+pathRemoved, r.serveRemoved)
 	r.voter.MayDial.Store(true)
 	r.voter.OnLeadership(r.raiseGeneration)
 	return nil
 }
 
 // Run returns an error when this node must restart: there is an order, or the
-// cluster has a later generation.
+// cluster has a later generation or has removed this master.
 func (r *Service) Run(ctx context.Context) error {
 	all, ctx := errgroup.WithContext(ctx)
 	all.Go(func() error { return r.awaitOrder(ctx) })
@@ -118,7 +119,7 @@ func (r *Service) Run(ctx context.Context) error {
 	return all.Wait()
 }
 
-// watchGeneration returns an error when the cluster has a later generation.
+// watchGeneration returns an error when the cluster has a later generation, or has removed this master.
 func (r *Service) watchGeneration(ctx context.Context) error {
 	for ctx.Err() == nil {
 		_, changed := r.Fence.Heard()
@@ -129,6 +130,9 @@ func (r *Service) watchGeneration(ctx context.Context) error {
 			return nil
 		}
 		if err := r.checkGeneration(ctx); err != nil {
+			return err
+		}
+		if err := r.checkRemoved(ctx); err != nil {
 			return err
 		}
 	}

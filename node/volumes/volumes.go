@@ -158,6 +158,13 @@ func identified(snap *state.Snapshot, identity string) *model.Volume {
 
 // Mount implements agent.Volumes.
 func (v *Service) Mount(ctx context.Context, name string) (string, error) {
+	if state.Volumes.Get(v.Store.Snapshot(), name) == nil { // a master that has just started has an old state, or none
+		wait, cancel := context.WithTimeout(ctx, syncTimeout)
+		defer cancel()
+		if err := v.Sync(wait); err != nil {
+			return "", model.Errorf(model.CodeUnavailable, "volume %s cannot be mounted", name).Because("this node has no current state: %v", err)
+		}
+	}
 	snap := v.Store.Snapshot()
 	vol := state.Volumes.Get(snap, name)
 	if vol == nil {

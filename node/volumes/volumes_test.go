@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -61,6 +62,16 @@ func TestChooseTheServerOfAVolume(t *testing.T) {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
 		})
+	}
+}
+
+// In the middle of an outage that would read as a loss of data.
+func TestOnlyACurrentStateSaysThatAVolumeWasRemoved(t *testing.T) {
+	for _, outdated := range []error{nil, errors.New("no leader")} {
+		v := &Service{Config: Config{Store: commandtest.New().Store, Sync: func(context.Context) error { return outdated }}}
+		if _, err := v.Mount(t.Context(), "db"); err == nil || strings.Contains(err.Error(), "removed") != (outdated == nil) {
+			t.Errorf("%v: %v", outdated, err)
+		}
 	}
 }
 

@@ -123,7 +123,7 @@ type Unreachable struct {
 // write a dump into a volume, or stop writes until after.
 type BackupHooks struct {
 	Before  []string `json:"before,omitempty"`  // runs in one instance before the volumes are copied; if it fails, they are copied anyway, and the backup counts as incomplete
-	After   []string `json:"after,omitempty"`   // runs in the same instance afterwards, also after a failure
+	After   []string `json:"after,omitempty"`   // runs afterwards in the same instance or its replacement, also after a failure
 	Timeout Duration `json:"timeout,omitempty"` // time limit for each; default 10m
 }
 
