@@ -106,6 +106,9 @@ func (m *matcher) advise(all []model.Refusal) (cause, fix string) {
 			return nearest.Detail, "let it run apps again; on " + m.Idle + ": appliance set --role master,agent"
 		}
 		if len(m.Pins) > 0 && m.Held == "" {
+			if o := m.offer(m.Pins[0].Primary); o != nil && o.Node.Status == model.NodeReady && o.Node.Drain {
+				return nearest.Detail, "end the drain: appliance drain " + o.Node.Name + " --off"
+			}
 			return nearest.Detail, "bring that node back; if its disk is lost, remove the node, and begin with an empty volume: appliance volumes rm " + m.Pins[0].Name
 		}
 		if m.Held != "" {

@@ -293,3 +293,12 @@ func TestTasksRunWhereTheirLocalVolumesAre(t *testing.T) {
 		}
 	}
 }
+
+// The advice for a node that is away would give the data up.
+func TestLocalVolumeOnADrainedNode(t *testing.T) {
+	drained, tasks := agent("b", 9), queue(model.AppSpec{}, 1)
+	drained.Node.Drain, tasks[0].Pins = true, []*model.Volume{{Name: "v", Primary: "b", Local: true}}
+	if e := Explain(tasks, []Offer{agent("a", 9), drained}, now); e == nil || e.Fix != "end the drain: appliance drain b --off" {
+		t.Errorf("%+v", e)
+	}
+}
