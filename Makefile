@@ -135,9 +135,10 @@ bench-proxy: test-deps ## compare the processor time of the proxy for a request 
 	@grep -qx cubic /proc/sys/net/ipv4/tcp_congestion_control || { echo "congestion control: cubic" && $(ROOT) env "PATH=$$PATH" unshare --net sh -c \
 	'ip link set lo up && ip route replace local 127.0.0.1 dev lo table local congctl cubic && go test ./lb -run "^$$" -bench "Peers/^(http|tcp)$$/1MiB" -benchtime 1x'; }
 
-bench-volumes: test-deps ## compare volumes with a directory, and those with copies with one that has none (root)
+bench-volumes: test-deps ## compare volumes with a directory, those with copies with one that has none, and backups with restic (root)
 	$(call install,$(BENCH_DEPS))
 	$(ROOT) env "PATH=$$PATH" go test ./nfs/mount -run '^$$' -bench 'Volume|Copies' -benchtime 1x -timeout 30m
+	go test ./node/backup/restic -run '^$$' -bench Write -benchtime 1x
 	@dir=$$(mktemp -d) && gcc -O2 -Wall -o $$dir/floor nfs/mount/testdata/floor.c && (cd $$dir && $(ROOT) ./floor); code=$$?; $(ROOT) rm -rf $$dir; exit $$code
 
 # With CI=true a benchmark that cannot run fails, and is not skipped.
