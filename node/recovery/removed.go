@@ -12,8 +12,9 @@ import (
 	"appliance/raft/wire"
 )
 
-// pathRemoved is where a master answers whether the caller was removed from the cluster: true or false.
-const pathRemoved = "/rpc/removed"
+// pathRemoved is where a master answers whether the caller was removed from the cluster: true or false. Below
+// /rpc/raft/, the fence refuses answers of an older generation, which does not know the masters that have joined since.
+const pathRemoved = "/rpc/raft/removed"
 
 // Removed returns the error with which a node ends that is certain to be no member of the cluster.
 func Removed(why string) error {
@@ -44,8 +45,7 @@ func (r *Service) checkRemoved(ctx context.Context) error {
 	var removed atomic.Bool
 	for _, addr := range r.others() {
 		asking.Go(func() {
-			var yes bool // agents and older releases do not answer
-			if wire.Get(ctx, r.Dialer.ProbeClient(), "https://"+addr+pathRemoved, 16, &yes) == nil && yes {
+			if r.saysRemoved(ctx, addr) {
 				removed.Store(true)
 			}
 		})
@@ -54,4 +54,10 @@ func (r *Service) checkRemoved(ctx context.Context) error {
 		return Removed("the other masters say that it was removed or replaced")
 	}
 	return nil
+}
+
+// saysRemoved asks one node. Agents and older releases do not answer.
+func (r *Service) saysRemoved(ctx context.Context, addr string) (yes bool) {
+	err := wire.Get(ctx, r.Dialer.ProbeClient(), "https://"+addr+pathRemoved, 16, &yes)
+	return err == nil && yes
 }
