@@ -113,6 +113,16 @@ func TestAfterOutlivesItsInstance(t *testing.T) {
 				c.t.Errorf("the doctor is told %q", all[0].BackupFailed)
 			}
 		},
+		"the master returns during another backup": func(c *frozen, m *member, lacks func(...string)) {
+			m.cut.Store(true)
+			c.after(2 * time.Minute)
+			next := c.byTask(&failing).backUp()
+			c.after(90*time.Second, "thaw in db.1", "freeze in db.1")
+			m.cut.Store(false)
+			lacks(before)
+			next()
+			c.after(0, "thaw in db.1")
+		},
 		"the master is lost with it": func(c *frozen, m *member, lacks func(...string)) {
 			leader := c.byTask(&failing)
 			defer leader.lead()()

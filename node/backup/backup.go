@@ -202,7 +202,7 @@ func (s *Service) Create(ctx context.Context, p Place, keep int, report func(str
 	switch err = p.explain(err); {
 	case ctx.Err() != nil: // the user has interrupted it
 	case err != nil:
-		s.failed(ctx, p, b, err.Error())
+		s.failed(ctx, p, b, err.Error()+b.Advice())
 	case b.Flaws() != "":
 		s.failed(ctx, p, b, "the last one is not complete: "+b.Flaws()+" (the log of the master that made it says why)"+b.Advice()) // what a hook prints may be secret
 	}

@@ -153,7 +153,7 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 		for _, h := range prepared {
 			if len(h.hooks.After) > 0 {
 				all.Go(func() {
-					w.hook("after", h.app, func() error { return w.after(context.WithoutCancel(ctx), h.in, h.hooks) })
+					w.hook("after", h.app, func() error { return held.after(context.WithoutCancel(ctx), h.in, h.hooks) })
 				})
 			}
 		}
@@ -232,19 +232,23 @@ const afterTime = 10 * time.Minute
 // after runs the command after the copy in the task that had the one before it, again until its node answers. If that task
 // has ended or its node is down, it runs in a substitute: the app may have stored in a volume that it is frozen. A task on a
 // node that is down may return, so it gets the command, too. Of first, only ID, App and Instance are used.
-func (s *Service) after(ctx context.Context, first *model.Task, hooks *model.BackupHooks) error {
+func (h *hold) after(ctx context.Context, first *model.Task, hooks *model.BackupHooks) error {
 	err, substituted := errNoInstance, false
 	// try reports whether its result stands. A failure does not if the instance is out of reach, ends, or is still starting.
 	try := func(in *model.Task) bool {
-		if err = s.run(ctx, in, hooks.After, hooks.Limit()); err == nil || sleep.For(ctx, time.Second) != nil { // for the news of its end
+		if h.lost(ctx) { // whoever has taken it runs the command, and may have frozen the app again
+			err = nil
 			return true
 		}
-		snap := s.Store.Snapshot()
+		if err = h.run(ctx, in, hooks.After, hooks.Limit()); err == nil || sleep.For(ctx, time.Second) != nil { // for the news of its end
+			return true
+		}
+		snap := h.Store.Snapshot()
 		now, checked := state.Tasks.Get(snap, in.ID), len(specOf(snap, state.Apps.Get(snap, first.App)).Checks) > 0
 		return model.CodeOf(err) != model.CodeUnavailable && stays(now) && (in.ID == first.ID || now.Ready(checked))
 	}
 	for end := time.Now().Add(afterTime); ctx.Err() == nil && time.Now().Before(end); {
-		snap := s.Store.Snapshot()
+		snap := h.Store.Snapshot()
 		own, other, a := state.Tasks.Get(snap, first.ID), substitute(snap, first), state.Apps.Get(snap, first.App)
 		switch {
 		case runs(own):

@@ -99,6 +99,11 @@ func (h *hold) kept() error {
 	return nil
 }
 
+// lost reports whether the lease is known to have another holder now.
+func (h *hold) lost(ctx context.Context) bool {
+	return h.kept() != nil && model.CodeOf(h.take(ctx)) == model.CodeConflict
+}
+
 func (h *hold) release(ctx context.Context) {
 	h.stop()
 	ctx, cancel := context.WithTimeout(ctx, recordTime)
@@ -150,19 +155,26 @@ func (s *Service) settle(ctx context.Context, snap *state.Snapshot) (released bo
 		return false // another master does it, or the next attempt
 	}
 	var all sync.WaitGroup
+	var mu sync.Mutex
+	var frozen []string
 	for _, t := range tasksOf(snap, words) {
 		if hooks := specOf(snap, state.Apps.Get(snap, t.App)).Backup; hooks != nil && len(hooks.After) > 0 {
 			all.Go(func() {
-				if err := s.after(ctx, t, hooks); err == nil {
+				if err := h.after(ctx, t, hooks); err == nil {
 					s.Log.Warn("the master of a backup was lost, so this one has run the command after the copy", "app", t.App)
 				} else if ctx.Err() == nil {
 					s.Log.Warn("the master of a backup was lost, and the command after the copy has failed on this one", "app", t.App, "err", err)
-					s.record(ctx, &command.RecordBackup{At: time.Now().UTC(), Where: "progress", Failed: "its master was lost; " + stillFrozen(t.App)})
+					mu.Lock()
+					defer mu.Unlock()
+					frozen = append(frozen, t.App)
 				}
 			})
 		}
 	}
-	if all.Wait(); ctx.Err() != nil {
+	if all.Wait(); len(frozen) > 0 {
+		s.record(ctx, &command.RecordBackup{At: time.Now().UTC(), Where: "progress", Failed: "its master was lost; " + stillFrozen(strings.Join(frozen, " and "))})
+	}
+	if ctx.Err() != nil {
 		h.stop() // the lease expires again
 	} else {
 		h.release(ctx)
