@@ -3,11 +3,13 @@ package docker
 import (
 	"context"
 	"io"
+	"time"
 
 	"github.com/containerd/errdefs"
 	"github.com/docker/docker/api/types"
 	"github.com/docker/docker/api/types/container"
 
+	"appliance/raft/sleep"
 	"appliance/sched/runtime"
 )
 
@@ -31,6 +33,9 @@ func (r *Runtime) Exec(ctx context.Context, id string, spec runtime.ExecSpec) (i
 	}
 	conn, err := r.api.ContainerExecAttach(ctx, created.ID, container.ExecAttachOptions{Tty: spec.TTY})
 	if err != nil {
+		if ctx.Err() != nil {
+			r.killExec(created.ID) // the engine may have got the request
+		}
 		return 0, wrap(err, "exec in container %s", id)
 	}
 	defer conn.Close()
@@ -89,11 +94,14 @@ func output(from io.Reader, spec runtime.ExecSpec) error {
 }
 
 // killExec kills a process by the pid that the engine reports, because the API
-// has no call for it.
+// has no call for it. It waits for one that the engine is still starting.
 func (r *Runtime) killExec(exec string) {
 	ctx, cancel := context.WithTimeout(context.Background(), pingTimeout)
 	defer cancel()
 	st, err := r.api.ContainerExecInspect(ctx, exec)
+	for err == nil && st.Pid == 0 && st.ExitCode == 0 && sleep.For(ctx, 10*time.Millisecond) == nil { // it may run already
+		st, err = r.api.ContainerExecInspect(ctx, exec)
+	}
 	if err != nil || !st.Running || st.Pid <= 0 || !r.local() {
 		return
 	}
