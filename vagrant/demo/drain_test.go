@@ -65,7 +65,7 @@ func TestUpgradesCutNobody(t *testing.T) {
 			// This one fails after the previous process has closed the data.
 			s.installBroken(t, m, `exec unshare --mount sh -c '
 				mount -t tmpfs -o ro none /var/lib/appliance/blobs && exec /usr/local/bin/appliance.previous "$@"' sh "$@"`, "read-only file system")
-			command("--lab", m, "status")
+			command("--lab", s.o.Name+"/"+m, "status")
 		}
 	})
 }
