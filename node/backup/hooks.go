@@ -12,7 +12,6 @@ import (
 	"appliance/node/backup/restic"
 	"appliance/raft/command"
 	"appliance/raft/model"
-	"appliance/raft/sleep"
 	"appliance/raft/state"
 )
 
@@ -107,10 +106,10 @@ func runs(t *model.Task) bool {
 // stays is runs for a task that has not been told to stop.
 func stays(t *model.Task) bool { return runs(t) && !t.Stop }
 
-// instance returns a task of an app that runs and fits, if possible a ready one; or nil.
+// instance returns a task of an app that fits, if possible a ready one; or nil.
 func instance(snap *state.Snapshot, app string, fits func(*model.Task) bool) (in *model.Task) {
 	for t := range state.Tasks.By(snap, "app", app) {
-		if runs(t) && fits(t) && (in == nil || t.Ready(false) && !in.Ready(false)) {
+		if fits(t) && (in == nil || t.Ready(false) && !in.Ready(false)) {
 			in = t
 		}
 	}
@@ -220,54 +219,3 @@ func (s *Service) run(ctx context.Context, in *model.Task, args []string, limit 
 }
 
 var errNoInstance = errors.New("it has no running instance")
-
-// stillFrozen is the advice for an app in which the command after the copy has failed.
-func stillFrozen(app string) string {
-	return app + " may still be frozen: when it has an instance, run its backup.after yourself, with appliance exec"
-}
-
-// afterTime is how long the command after the copy waits for an instance, and is repeated.
-const afterTime = 10 * time.Minute
-
-// after runs the command after the copy in the task that had the one before it, again until its node answers. If that task
-// has ended or its node is down, it runs in a substitute: the app may have stored in a volume that it is frozen. A task on a
-// node that is down may return, so it gets the command, too. Of first, only ID, App and Instance are used.
-func (h *hold) after(ctx context.Context, first *model.Task, hooks *model.BackupHooks) error {
-	err, substituted := errNoInstance, false
-	// try reports whether its result stands. A failure does not if the instance is out of reach, ends, or is still starting.
-	try := func(in *model.Task) bool {
-		if h.lost(ctx) { // whoever has taken it runs the command, and may have frozen the app again
-			err = nil
-			return true
-		}
-		if err = h.run(ctx, in, hooks.After, hooks.Limit()); err == nil || sleep.For(ctx, time.Second) != nil { // for the news of its end
-			return true
-		}
-		snap := h.Store.Snapshot()
-		now, checked := state.Tasks.Get(snap, in.ID), len(specOf(snap, state.Apps.Get(snap, first.App)).Checks) > 0
-		return model.CodeOf(err) != model.CodeUnavailable && stays(now) && (in.ID == first.ID || now.Ready(checked))
-	}
-	for end := time.Now().Add(afterTime); ctx.Err() == nil && time.Now().Before(end); {
-		snap := h.Store.Snapshot()
-		own, other, a := state.Tasks.Get(snap, first.ID), substitute(snap, first), state.Apps.Get(snap, first.App)
-		switch {
-		case runs(own):
-			if try(own) {
-				return err
-			}
-		case !substituted && other != nil:
-			substituted = try(other)
-		case own != nil && own.Unreachable() || !substituted && a != nil && a.Instances > 0 && !specOf(snap, a).Once:
-			_ = sleep.For(ctx, time.Second)
-		default:
-			return err
-		}
-	}
-	return err
-}
-
-// substitute returns another instance that runs with the volumes of a task, or nil.
-func substitute(snap *state.Snapshot, of *model.Task) *model.Task {
-	numbered := slices.ContainsFunc(specOf(snap, state.Apps.Get(snap, of.App)).Volumes, model.VolumeMount.PerInstance)
-	return instance(snap, of.App, func(t *model.Task) bool { return t.ID != of.ID && (!numbered || t.Instance == of.Instance) })
-}
