@@ -107,7 +107,7 @@ func (x *export) fenceOthers(uses func(node string) bool) error {
 			return fmt.Errorf("volume %s is not free yet: requests of %s are still running", x.name, c.peer)
 		}
 	}
-	return x.expireNodes(func(node string) bool { return !uses(node) })
+	return x.expireOwners(func(owner string) bool { return !uses(ownerNode(owner)) })
 }
 
 // Fence removes all state of a client (a node that the cluster declared dead) at once instead of
@@ -117,15 +117,27 @@ func (s *Server) Fence(volume, clientID string) error {
 	if err != nil {
 		return err
 	}
-	return x.expireNodes(func(node string) bool { return node == clientID })
+	return x.expireOwners(func(owner string) bool { return ownerNode(owner) == clientID })
 }
 
-// expireNodes expires all clients of some nodes.
-func (x *export) expireNodes(which func(node string) bool) error {
+// skipFormerUsers keeps connected hosts from waiting in the grace period for a node whose last task has ended since they
+// were admitted.
+func (x *export) skipFormerUsers() {
+	if x.o.Users == nil || !x.inGrace() {
+		return
+	}
+	uses := x.o.Users(x.name)
+	_ = x.expireOwners(func(owner string) bool { // fails if the volume has stopped
+		return len(x.conns) > 0 && x.reclaim[owner] && !uses(ownerNode(owner))
+	})
+}
+
+// expireOwners expires clients, whether they have a session, or may reclaim, or both. It calls which with mu held.
+func (x *export) expireOwners(which func(owner string) bool) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for _, owner := range x.vol.Clients() {
-		if !which(ownerNode(owner)) {
+	for _, owner := range slices.AppendSeq(x.vol.Clients(), maps.Keys(x.owners)) {
+		if !which(owner) {
 			continue
 		}
 		if c := x.owners[owner]; c != nil {

@@ -103,6 +103,7 @@ func (x *export) sweep(ctx context.Context) {
 		case <-t.C:
 		}
 		x.leases.sweep()
+		x.skipFormerUsers()
 		x.mu.Lock()
 		now := x.o.Now()
 		x.maybeEndGrace()

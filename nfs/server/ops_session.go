@@ -123,9 +123,7 @@ func opCreateSession(c *compound) proto.Status {
 	case len(cl.sessions) >= maxSessions:
 		return proto.ErrDelay
 	}
-	if st := c.confirm(cl); st != proto.OK {
-		return st
-	}
+	x.confirm(cl)
 	s := newSession(cl, &fore)
 	x.sessions[s.id], cl.sessions[s.id] = s, s
 	cl.csSeq, cl.seen = seq, x.o.Now()
@@ -179,23 +177,13 @@ func decodeSecParms(d *xdr.Decoder) {
 	}
 }
 
-// confirm confirms the client with its first session: a previous incarnation loses its state, and
-// the owner is recorded as one that may reclaim. Called with mu held.
-func (c *compound) confirm(cl *client) proto.Status {
-	if cl.confirmed {
-		return proto.OK
+// confirm confirms the client with its first session: a previous incarnation loses its state. Called with mu held.
+func (x *export) confirm(cl *client) {
+	if old := x.owners[cl.owner]; old != nil && old != cl {
+		x.dropClient(old) // the client has restarted: its owner stays recorded
 	}
-	if old := c.x.owners[cl.owner]; old != nil && old != cl {
-		c.x.dropClient(old) // the client has restarted: its owner stays recorded
-	}
-	lsn, err := c.x.vol.AddClient(cl.owner)
-	if err != nil {
-		return c.fail(err)
-	}
-	c.waitFor(lsn)
 	cl.confirmed = true
-	c.x.owners[cl.owner] = cl
-	return proto.OK
+	x.owners[cl.owner] = cl
 }
 
 func opDestroySession(c *compound) proto.Status {
@@ -332,6 +320,9 @@ func opReclaimComplete(c *compound) proto.Status {
 	if oneFS {
 		return proto.OK
 	}
+	if st := c.recordClient(); st != proto.OK {
+		return st
+	}
 	c.x.awaitNotice(c.client)
 	c.x.mu.Lock()
 	defer c.x.mu.Unlock()
@@ -342,6 +333,19 @@ func opReclaimComplete(c *compound) proto.Status {
 	delete(c.x.reclaim, c.client.owner)
 	c.x.maybeEndGrace()
 	return proto.OK
+}
+
+// recordClient allows the client to reclaim after the next restart. Before its RECLAIM_COMPLETE it may still believe in
+// locks that it has lost (RFC 8881 section 8.4.3), or wait for a delegation that cannot end during a grace period.
+func (c *compound) recordClient() proto.Status {
+	c.x.mu.Lock()
+	defer c.x.mu.Unlock()
+	if c.x.owners[c.client.owner] != c.client { // it was fenced meanwhile
+		return proto.ErrDeadSession
+	}
+	lsn, err := c.x.vol.AddClient(c.client.owner)
+	c.waitFor(lsn)
+	return c.fail(err)
 }
 
 func opSecinfo(c *compound) proto.Status {

@@ -1,0 +1,125 @@
+package server
+
+import (
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	nfsclient "appliance/nfs/client"
+)
+
+// crashWithout is crash, after which a host returns a second later than the others.
+func (r *rig) crashWithout(h *host) {
+	h.cut()
+	r.crash()
+	time.Sleep(time.Second)
+	h.heal()
+}
+
+// inBothOrders is atEachRequest with a second host. Its crash lets either of them return first.
+func inBothOrders(t *testing.T, test func(r *rig, a, b *host, armCrash func())) {
+	for i, name := range []string{"a is late", "b is late"} {
+		t.Run(name, func(t *testing.T) {
+			atEachRequest(t, func(r *rig, a *host, arm func(func())) {
+				b := r.host("b")
+				test(r, a, b, func() { arm(func() { r.crashWithout([]*host{a, b}[i]) }) })
+			})
+		})
+	}
+}
+
+// The holder opens its files again before it returns the volume, so after the grace period. That must not wait for the host
+// that waits for the volume.
+func TestCrashDuringARecall(t *testing.T) {
+	recall := func(r *rig, holds, asks *host, armCrash func()) {
+		f := r.file(holds.Client, "f")
+		holds.take()
+		r.lock(f, nil)
+		must(r.t, f.Write(holder, 0, []byte("a")))
+		armCrash()
+		began := time.Now()
+		r.lock(r.file(asks.Client, "f"), syscall.EAGAIN)
+		if took := time.Since(began); took > 3*time.Second {
+			r.t.Errorf("the second host waited for %s", took)
+		}
+		must(r.t, f.Commit(holder))
+	}
+	t.Run("at requests of the holder", func(t *testing.T) { inBothOrders(t, recall) })
+	t.Run("at requests of the other host", func(t *testing.T) {
+		inBothOrders(t, func(r *rig, a, b *host, armCrash func()) { recall(r, b, a, armCrash) })
+	})
+}
+
+// A host that has lost a lock returns, and the server crashes before the host has heard of its loss (RFC 8881 section 8.4.3).
+func TestLostLockIsNotReclaimedAfterACrash(t *testing.T) {
+	inBothOrders(t, func(r *rig, a, b *host, armCrash func()) {
+		var lost []*nfsclient.File
+		for _, name := range []string{"f", "g"} {
+			lost = append(lost, r.file(a.Client, name))
+			r.lock(lost[len(lost)-1], nil)
+		}
+		must(r.t, r.server().Fence("v", "a"))
+		for _, name := range []string{"f", "g"} {
+			f := r.file(b.Client, name)
+			r.lock(f, nil)
+			must(r.t, f.Write(holder, 0, []byte("next")))
+			must(r.t, f.Unlock(holder, "o", whole))
+		}
+		armCrash()
+		for _, f := range lost {
+			if err := f.Write(holder, 0, []byte("late")); err != syscall.EIO {
+				r.t.Errorf("a write under a lost lock: %v", err)
+			}
+		}
+	})
+}
+
+// A host whose reclaim lasts longer than the grace period is a client like the others afterwards.
+func TestLocksAfterASlowReclaimSurvive(t *testing.T) {
+	atEachRequest(t, func(r *rig, a *host, arm func(func())) {
+		r.file(a.Client, "f")
+		a.cut()
+		r.crash()
+		time.Sleep(r.server().o.Grace - time.Second)
+		arm(func() {
+			a.cut()
+			time.Sleep(3 * time.Second)
+			a.heal()
+			r.disconnect() // the reply may be lost
+		})
+		a.heal()
+		f := r.file(a.Client, "g")
+		a.mu.Lock()
+		a.before = nil
+		a.mu.Unlock()
+		time.Sleep(4 * time.Second)
+		r.lock(f, nil)
+		r.crash()
+		must(r.t, f.Write(holder, 0, []byte("x")))
+	})
+}
+
+// A node's last task ends, or the server learns of that, after all others have connected again.
+func TestGraceDoesNotWaitForFormerUsers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		var ended atomic.Bool
+		r.o.Users = func(string) func(string) bool {
+			return func(node string) bool { return node != "gone" || !ended.Load() }
+		}
+		a, gone := r.host("peer/v"), r.host("gone/v")
+		f := r.file(a.Client, "f")
+		r.file(gone.Client, "f")
+		gone.cut()
+		defer gone.heal()
+		r.crash()
+		began := time.Now()
+		time.AfterFunc(3*time.Second, func() { ended.Store(true) })
+		r.lock(f, nil)
+		if took := time.Since(began); took < 3*time.Second || took > 5*time.Second {
+			t.Errorf("the lock took %s", took)
+		}
+	})
+}
