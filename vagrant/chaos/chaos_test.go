@@ -332,6 +332,20 @@ func TestUncomparedStatesAreViolations(t *testing.T) {
 	}
 }
 
+// The end of the report may be all that is left of a run.
+func TestLateRecoveryNamesScenarioAndCause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := &node{"mm1", &http.Client{Transport: fixedAnswer(`{"summary":"its volume does not answer"}`)}}
+		r := &run{o: Options{Out: io.Discard}, results: newResults(t.Logf), monitor: &monitor{nodes: []*node{n}}}
+		r.results.enter("storm")
+		r.awaitRecovery(t.Context())
+		got := strings.Join(r.results.rule(targetRule).Examples, "\n")
+		if !strings.HasPrefix(got, "storm: mm1") || !strings.HasSuffix(got, "; its volume does not answer") {
+			t.Errorf("got %q", got)
+		}
+	})
+}
+
 // fixedAnswer is a node that always returns the same text.
 type fixedAnswer string
 

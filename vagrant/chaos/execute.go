@@ -36,6 +36,8 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		return nil
 	}
 	r.logf("== %s: %s", sc.Name, sc.What)
+	r.results.enter(sc.Name)
+	defer r.results.enter("")
 	if sc.starves() {
 		defer r.watchOverload(ctx)()
 	}
@@ -262,7 +264,7 @@ func (r *run) heal(ctx context.Context) {
 func (r *run) awaitRecovery(ctx context.Context) {
 	r.results.check(targetRule, 1)
 	if err := retry(ctx, settleTime, r.monitor.settled); err != nil && ctx.Err() == nil {
-		r.results.violate(targetRule, "%v", err)
+		r.results.violate(targetRule, "%v%s", err, r.monitor.why(ctx))
 		// Later scenarios should not start with this one's problems.
 		if err := retry(ctx, 2*settleTime, r.monitor.settled); err != nil {
 			r.logf("   still not recovered: %v", err)

@@ -207,3 +207,15 @@ func (w *monitor) settled(ctx context.Context) error {
 	}
 	return nil
 }
+
+// why returns what 'appliance why' says of the app, to follow an error; "" if it is healthy, or there is no answer. The
+// lab and its logs are gone when the report is read.
+func (w *monitor) why(ctx context.Context) string {
+	ctx, cancel := context.WithTimeout(ctx, pageTime)
+	defer cancel()
+	why, err := get[api.Why](ctx, w.nodes[0], api.Prefix+"/why?stale&app="+appID)
+	if err != nil || why.Healthy {
+		return ""
+	}
+	return "; " + why.Summary
+}

@@ -24,10 +24,18 @@ type results struct {
 	mu    sync.Mutex
 	rules map[string]*Rule
 	notes []string
+	where string // see enter
 }
 
 func newResults(logf func(format string, args ...any)) *results {
 	return &results{logf: logf, rules: map[string]*Rule{}}
+}
+
+// enter names the scenario that the report gives for violations from now on; "": none.
+func (v *results) enter(scenario string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.where = scenario
 }
 
 func (v *results) rule(name string) *Rule {
@@ -56,6 +64,9 @@ func (v *results) violate(rule, format string, args ...any) {
 	v.mu.Lock()
 	r := v.rule(rule)
 	r.Violations++
+	if v.where != "" && !strings.HasPrefix(text, v.where) {
+		text = v.where + ": " + text
+	}
 	told := len(r.Examples) < maxExamples
 	if told {
 		r.Examples = append(r.Examples, text)
