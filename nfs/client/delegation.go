@@ -542,7 +542,7 @@ func (c *Client) reopen(lost *delegation) error {
 					err = f.lock(by, owner, r)
 				}
 			}
-			if lost != nil || err != nil {
+			if (lost != nil || err != nil) && !l.set.Empty() { // it stays after an unlock on the server
 				f.markLost(owner, l)
 			}
 		}

@@ -123,3 +123,36 @@ func TestGraceDoesNotWaitForFormerUsers(t *testing.T) {
 		}
 	})
 }
+
+// A second host has mounted the volume between two crashes, while the holder was away.
+func TestTwoCrashesBeforeARecall(t *testing.T) {
+	alone(t, func(r *rig, a *host) {
+		f := r.file(a.Client, "f")
+		r.lock(f, nil)
+		a.cut()
+		r.crash()
+		b := r.host("b")
+		_, err := b.Getattr(never, nil)
+		must(t, err)
+		time.AfterFunc(time.Millisecond, a.heal) // after the crash, which takes no time
+		r.crashWithout(b)
+		_, err = b.Lookup(r.within(3*time.Second), nil, "f")
+		must(t, err)
+		must(t, f.Write(holder, 0, []byte("x")))
+	})
+}
+
+// An owner that had released its lock has lost nothing with the volume.
+func TestFormerLockIsNotLostWithADelegation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		a := r.host("a")
+		f := r.file(a.Client, "f")
+		r.lock(f, nil)
+		must(t, f.Unlock(holder, "o", whole))
+		a.take()
+		must(t, r.server().Fence("v", "a"))
+		time.Sleep(time.Minute)
+		r.lock(f, nil)
+	})
+}

@@ -336,7 +336,7 @@ func opReclaimComplete(c *compound) proto.Status {
 }
 
 // recordClient allows the client to reclaim after the next restart. Before its RECLAIM_COMPLETE it may still believe in
-// locks that it has lost (RFC 8881 section 8.4.3), or wait for a delegation that cannot end during a grace period.
+// locks that it has lost (RFC 8881 section 8.4.3).
 func (c *compound) recordClient() proto.Status {
 	c.x.mu.Lock()
 	defer c.x.mu.Unlock()
