@@ -1,6 +1,7 @@
 package mount
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -251,20 +252,14 @@ func TestWriteOfAUserRemovesPrivileges(t *testing.T) {
 // A container keeps its mount, whatever the host does afterwards. The test runs alone, since other mounts have the same name.
 func TestContainerThatHasLostItsMount(t *testing.T) {
 	v := newVolume(t)
-	s, inside := v.spec(1), t.TempDir()
-	container := exec.CommandContext(t.Context(), "unshare", "--mount", "sh", "-c", `mount --bind "$0" "$1" && echo && exec sleep 60`, v.mount(1), inside)
-	out, err := container.StdoutPipe()
-	must(t, errors.Join(err, container.Start()))
-	defer func() { _, _ = container.Process.Kill(), container.Wait() }()
-	_, err = out.Read(make([]byte, 1))
-	must(t, err)
-	if s.LostBy(container.Process.Pid) {
+	s, container := v.spec(1), bindInContainer(t, v.mount(1))
+	if s.LostBy(container) {
 		t.Error("it is lost from the beginning")
 	}
 	st, _ := read(s.stateFile())
 	must(t, unix.Kill(st.PID, unix.SIGKILL))
 	soon(t, "after the end of its process", func() error {
-		if !s.LostBy(container.Process.Pid) {
+		if !s.LostBy(container) {
 			return errors.New("it is not lost")
 		}
 		return nil
@@ -272,8 +267,45 @@ func TestContainerThatHasLostItsMount(t *testing.T) {
 	must(t, Mount(t.Context(), s))
 	v.kill() // a mount that only waits for its server is not lost
 	defer v.start()
-	if old, now := s.LostBy(container.Process.Pid), s.LostBy(os.Getpid()); !old || now {
+	if old, now := s.LostBy(container), s.LostBy(os.Getpid()); !old || now {
 		t.Errorf("after a new mount the old one is lost: %v, the new one: %v", old, now)
+	}
+}
+
+// The mount ends after it was made for a container, and before that starts. Its data would go to the disk of the host.
+func TestContainerThatHasMissedItsMount(t *testing.T) {
+	s := newVolume(t).spec(1)
+	other := s
+	other.Target += "0"
+	for _, source := range []string{s.Target, s.Target + "/part"} {
+		must(t, os.MkdirAll(source, 0o755))
+		if pid := bindInContainer(t, source); !s.LostBy(pid) || other.LostBy(pid) {
+			t.Errorf("with %s it is lost: %v, and another volume: %v", source, s.LostBy(pid), other.LostBy(pid))
+		}
+	}
+}
+
+// bindInContainer returns the id of a process that has a bind mount of a directory.
+func bindInContainer(t *testing.T, dir string) int {
+	container := exec.CommandContext(t.Context(), "unshare", "--mount", "sh", "-c", `mount --bind "$0" "$1" && echo && exec sleep 60`, dir, t.TempDir())
+	out, err := container.StdoutPipe()
+	must(t, errors.Join(err, container.Start()))
+	t.Cleanup(func() { _ = container.Wait() })
+	_, err = out.Read(make([]byte, 1))
+	must(t, err)
+	return container.Process.Pid
+}
+
+// A server that does not answer must not keep a task from ending, nor others from mounting.
+func TestMountEndsWithItsContext(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	v.kill()
+	defer v.start()
+	ctx, cancel := context.WithCancel(t.Context())
+	time.AfterFunc(100*time.Millisecond, cancel)
+	if err := Mount(ctx, v.spec(1)); !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v", err)
 	}
 }
 

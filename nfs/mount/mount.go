@@ -21,6 +21,7 @@ import (
 	"slices"
 	"sort"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -67,6 +68,7 @@ type Status struct {
 const (
 	startTimeout = 20 * time.Second // for the first reply of the volume
 	stopTimeout  = 10 * time.Second // for the mount process to close its files
+	lastChance   = time.Second      // for a start that is cancelled: a killed process leaves its session behind
 	stopPoll     = 10 * time.Millisecond
 	fuseType     = "fuse.appliance-volume"
 	mountsLock   = "mounts.lock"
@@ -304,7 +306,7 @@ func mounted(target string) bool {
 
 // mountAt returns nil unless the target is mounted.
 func mountAt(target string) *mountinfo.Info {
-	for _, m := range slices.Backward(mountsOf("self")) {
+	for _, m := range slices.Backward(mountsOf("self", mountinfo.FSTypeFilter(fuseType, "nfs", "nfs4"))) {
 		if m.Mountpoint == target {
 			return m
 		}
@@ -313,10 +315,15 @@ func mountAt(target string) *mountinfo.Info {
 }
 
 // LostBy reports whether a process, such as that of a container, has a FUSE mount of the volume whose mount process has
-// ended. Every access to its files fails then, also after the volume was mounted again.
+// ended. Every access to its files fails then, also after the volume was mounted again. If the mount ended just before the
+// container started, that has the host's directory under it instead, which counts as well.
 func (s Spec) LostBy(pid int) bool {
 	own, alive := mountAt(s.Target), Status{Spec: s}.alive()
-	return slices.ContainsFunc(mountsOf(strconv.Itoa(pid)), func(m *mountinfo.Info) bool {
+	under := filepath.Join("/", filepath.Base(filepath.Dir(s.Target)), filepath.Base(s.Target)) + "/" // its file system may be mounted further up
+	return slices.ContainsFunc(mountsOf(strconv.Itoa(pid), nil), func(m *mountinfo.Info) bool {
+		if m.FSType != fuseType && strings.Contains(m.Root+"/", under) {
+			return true
+		}
 		if m.FSType != fuseType || m.Source != s.Volume || alive && own != nil && m.Major == own.Major && m.Minor == own.Minor {
 			return false // without access to it, which could wait
 		}
@@ -325,14 +332,14 @@ func (s Spec) LostBy(pid int) bool {
 	})
 }
 
-// mountsOf returns the NFS mounts of a process and those of this package; none if it has ended.
-func mountsOf(process string) []*mountinfo.Info {
+// mountsOf returns the mounts of a process; none if it has ended.
+func mountsOf(process string, filter mountinfo.FilterFunc) []*mountinfo.Info {
 	f, err := os.Open("/proc/" + process + "/mountinfo")
 	if err != nil {
 		return nil
 	}
 	defer f.Close()
-	all, _ := mountinfo.GetMountsFromReader(f, mountinfo.FSTypeFilter(fuseType, "nfs", "nfs4"))
+	all, _ := mountinfo.GetMountsFromReader(f, filter)
 	return all
 }
 
@@ -388,11 +395,8 @@ func startProcess(ctx context.Context, s Spec) error {
 		return err
 	}
 	go cmd.Wait() // reaps it if it ends first
-	timeout := time.Now().Add(startTimeout + 5*time.Second)
-	if d, ok := ctx.Deadline(); ok && d.Before(timeout) {
-		timeout = d
-	}
-	r.SetReadDeadline(timeout)
+	r.SetReadDeadline(time.Now().Add(startTimeout + 5*time.Second))
+	defer context.AfterFunc(ctx, func() { r.SetReadDeadline(time.Now().Add(lastChance)) })()
 	b, err := io.ReadAll(io.LimitReader(r, 4096))
 	switch {
 	case string(b) == "ok":

@@ -15,8 +15,7 @@ const mountCheck = 5 * time.Second
 // watchMounts ends the task if it has lost a volume: only a new container can get it again, and the app may have no check
 // that notices.
 func (w *worker) watchMounts(ctx context.Context, claims []model.Claim) {
-	pid := 0
-	for sleep.For(ctx, sleep.Next(mountCheck)) == nil {
+	for pid := 0; ctx.Err() == nil; sleep.For(ctx, sleep.Next(mountCheck)) { // at once, too: it may have ended before the start
 		if pid == 0 {
 			st, _ := w.a.cfg.Runtime.Inspect(ctx, containerID(w.task.ID)) // or the next time
 			pid = st.Pid
