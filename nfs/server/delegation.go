@@ -183,7 +183,7 @@ func (c *conn) delegate(id proto.SessionID, args *xdr.Decoder, e *xdr.Encoder) (
 	default:
 		table, lsn, err := x.vol.Delegate(id, last)
 		if err == nil {
-			err = x.vol.Wait(lsn)
+			err = errors.Join(x.awaitOnly(cl), x.vol.Wait(lsn))
 		}
 		if err != nil {
 			return proto.ErrServerFault, err
@@ -191,7 +191,6 @@ func (c *conn) delegate(id proto.SessionID, args *xdr.Decoder, e *xdr.Encoder) (
 		if how == proto.DelegateResume {
 			table = nil
 			x.oldSess = remove(x.oldSess, id)
-			x.reclaim = map[string]bool{cl.owner: true} // others have nothing to reclaim, and wait for its return
 		}
 		d = &delegation{id: id, c: cl, table: table, next: last + 1, lsn: lsn,
 			recall: make(chan struct{}), ended: make(chan struct{}), moved: make(chan struct{}), resized: make(chan struct{}, 1)}
@@ -212,6 +211,21 @@ func (c *conn) delegate(id proto.SessionID, args *xdr.Decoder, e *xdr.Encoder) (
 		e.U32(no)
 	}
 	return proto.OK, nil
+}
+
+// awaitOnly keeps the grace period from waiting for others than the client that has the volume for itself. They have nothing
+// to reclaim, and could not say so before its return, which needs the end of the grace period. Called with mu held.
+func (x *export) awaitOnly(cl *client) error {
+	for owner := range x.reclaim {
+		if owner == cl.owner {
+			continue
+		}
+		if _, err := x.vol.RemoveClient(owner); err != nil {
+			return err
+		}
+		delete(x.reclaim, owner)
+	}
+	return nil
 }
 
 // mayDelegate is called with mu held.

@@ -937,3 +937,18 @@ func TestLostReplyToAReturn(t *testing.T) {
 		r.lock(g, nil)
 	})
 }
+
+// An owner that had released its lock has lost nothing with the volume.
+func TestFormerLockIsNotLostWithADelegation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		a := r.host("a")
+		f := r.file(a.Client, "f")
+		r.lock(f, nil)
+		must(t, f.Unlock(holder, "o", whole))
+		a.take()
+		must(t, r.server().Fence("v", "a"))
+		time.Sleep(time.Minute)
+		r.lock(f, nil)
+	})
+}

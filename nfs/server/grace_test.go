@@ -124,8 +124,8 @@ func TestGraceDoesNotWaitForFormerUsers(t *testing.T) {
 	})
 }
 
-// A second host has mounted the volume between two crashes, while the holder was away.
-func TestTwoCrashesBeforeARecall(t *testing.T) {
+// A host that was the first to connect after one crash may reclaim after the next. It still waits for the volume.
+func TestTwoCrashesDuringARecall(t *testing.T) {
 	alone(t, func(r *rig, a *host) {
 		f := r.file(a.Client, "f")
 		r.lock(f, nil)
@@ -134,25 +134,13 @@ func TestTwoCrashesBeforeARecall(t *testing.T) {
 		b := r.host("b")
 		_, err := b.Getattr(never, nil)
 		must(t, err)
-		time.AfterFunc(time.Millisecond, a.heal) // after the crash, which takes no time
+		a.heal()
+		time.Sleep(time.Second)
 		r.crashWithout(b)
-		_, err = b.Lookup(r.within(3*time.Second), nil, "f")
-		must(t, err)
-		must(t, f.Write(holder, 0, []byte("x")))
-	})
-}
-
-// An owner that had released its lock has lost nothing with the volume.
-func TestFormerLockIsNotLostWithADelegation(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newTimelessRig(t)
-		a := r.host("a")
-		f := r.file(a.Client, "f")
-		r.lock(f, nil)
-		must(t, f.Unlock(holder, "o", whole))
-		a.take()
-		must(t, r.server().Fence("v", "a"))
-		time.Sleep(time.Minute)
-		r.lock(f, nil)
+		began := time.Now()
+		r.lock(r.file(b.Client, "f"), syscall.EAGAIN)
+		if took := time.Since(began); took > 3*time.Second {
+			t.Errorf("the second host waited for %s", took)
+		}
 	})
 }

@@ -330,7 +330,6 @@ func opReclaimComplete(c *compound) proto.Status {
 		return proto.ErrCompleteAlrdy
 	}
 	c.client.reclaimed = true
-	delete(c.x.reclaim, c.client.owner)
 	c.x.maybeEndGrace()
 	return proto.OK
 }
@@ -345,6 +344,7 @@ func (c *compound) recordClient() proto.Status {
 	}
 	lsn, err := c.x.vol.AddClient(c.client.owner)
 	c.waitFor(lsn)
+	delete(c.x.reclaim, c.client.owner) // at once: those in it may be taken off the list
 	return c.fail(err)
 }
 
