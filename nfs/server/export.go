@@ -144,7 +144,7 @@ func (x *export) maybeEndGrace() {
 	}
 	if x.awaited.Load() {
 		for _, id := range x.vol.Delegations() {
-			if x.vol.Abandon(id) != nil {
+			if x.vol.Abandon(id) != nil || x.vol.Sync() != nil { // before others get locks
 				return
 			}
 		}

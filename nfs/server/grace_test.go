@@ -144,3 +144,19 @@ func TestTwoCrashesDuringARecall(t *testing.T) {
 		}
 	})
 }
+
+// Others lock files once the grace period has ended without the delegation. So that must not return after a crash.
+func TestAbandonedDelegationStaysSo(t *testing.T) {
+	alone(t, func(r *rig, a *host) {
+		a.cut()
+		r.crash()
+		again := r.hostWith(nfsclient.Config{Owner: "a", Verifier: [8]byte{1}})
+		_, err := again.Getattr(never, nil)
+		must(t, err)
+		again.cut()
+		defer again.heal()
+		if r.crash(); len(mustExport(r).vol.Delegations()) > 0 {
+			t.Error("the delegation can be resumed")
+		}
+	})
+}
