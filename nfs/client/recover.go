@@ -318,13 +318,24 @@ func (c *Client) destroy() {
 	if c.gen == 0 {
 		return
 	}
+	c.gen = 0
+	// A server that has restarted would wait for this client until the end of its grace period.
+	for id := c.clientID; c.destroyID(id) == proto.ErrStaleClientid; {
+		next, seq, err := c.exchangeID()
+		if err != nil {
+			return
+		}
+		id, _ = next, c.createSession(next, seq) // after another restart the id is stale again
+	}
+}
+
+func (c *Client) destroyID(id uint64) error {
 	c.sendPlain(func(o *ops) {
 		o.op(proto.OpDestroySession)
 		o.e.Fixed(c.session[:])
 	}, nil)
-	c.sendPlain(func(o *ops) {
+	return c.sendPlain(func(o *ops) {
 		o.op(proto.OpDestroyClientid)
-		o.e.U64(c.clientID)
-	}, nil)
-	c.gen = 0
+		o.e.U64(id)
+	}, func(r *results) error { return r.next(proto.OpDestroyClientid) })
 }

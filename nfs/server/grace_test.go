@@ -160,3 +160,16 @@ func TestAbandonedDelegationStaysSo(t *testing.T) {
 		}
 	})
 }
+
+// The server crashes while a host is unmounted.
+func TestGraceDoesNotWaitForAClosedClient(t *testing.T) {
+	atEachRequest(t, func(r *rig, a *host, arm func(func())) {
+		_, err := a.Getattr(never, nil)
+		must(r.t, err)
+		arm(r.crash)
+		a.Close()
+		if time.Sleep(time.Second); mustExport(r).inGrace() {
+			r.t.Error("the grace period goes on")
+		}
+	})
+}
