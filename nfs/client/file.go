@@ -56,6 +56,14 @@ type heldLocks struct {
 	sid  proto.Stateid
 	set  lockrange.Set
 	lost bool // released by the server: the owner gets EIO until it has unlocked all
+	// unlocked is the range of a LOCKU that was sent after the last lock; nil: there is none. Another client may have
+	// that range before the reply is here, so it is not reclaimed.
+	unlocked *lockrange.Range
+}
+
+func (l *heldLocks) add(r lockrange.Range) {
+	l.unlocked = nil
+	l.set.Lock(r)
 }
 
 // pendingWrite is uncommitted data, which a restart of the server may lose. Guarded by File.mu.

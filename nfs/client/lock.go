@@ -59,7 +59,7 @@ func (f *File) noteLock(owner string, rng lockrange.Range) func(*results) error 
 			f.locks[owner] = l
 		}
 		l.sid = sid
-		l.set.Lock(rng)
+		l.add(rng)
 		return nil
 	}
 }
@@ -183,7 +183,7 @@ func (f *File) unlock(by Caller, owner string, rng lockrange.Range) error {
 	if err := f.commit(by); err != nil {
 		return err
 	}
-	return f.c.doOpen(by, f, s, request{func(o *ops) { f.encodeUnlock(o, s, l, rng) }, func(r *results) error {
+	err := f.c.doOpen(by, f, s, request{func(o *ops) { f.encodeUnlock(o, s, l, rng) }, func(r *results) error {
 		if err := r.putfh(); err != nil {
 			return err
 		}
@@ -195,11 +195,18 @@ func (f *File) unlock(by Caller, owner string, rng lockrange.Range) error {
 		f.mu.Unlock()
 		return nil
 	}})
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l.set.Empty() { // also if nothing was left to reclaim, so that the server does not know the stateid
+		return nil
+	}
+	return err
 }
 
 func (f *File) encodeUnlock(o *ops, s *openState, l *heldLocks, rng lockrange.Range) {
 	f.mu.Lock()
 	sid := l.sid
+	l.unlocked = &rng
 	f.mu.Unlock()
 	o.putfh(s.fh)
 	o.op(proto.OpLocku)

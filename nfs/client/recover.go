@@ -280,6 +280,9 @@ func (c *Client) reclaimFile(f *File) error {
 
 func (c *Client) reclaimLocks(f *File, s *openState, owner string, l *heldLocks) error {
 	f.mu.Lock()
+	if l.unlocked != nil && !l.lost { // an owner that has lost its locks keeps them until it unlocks
+		l.set.Unlock(*l.unlocked)
+	}
 	ranges, known := l.set.Ranges(), l.lost
 	f.mu.Unlock()
 	lost, got := s.late || s.lost.Load(), false

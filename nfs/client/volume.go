@@ -298,7 +298,7 @@ func (f *File) lockHere(owner string, r lockrange.Range) error {
 	case l.lost:
 		return syscall.EIO
 	}
-	l.set.Lock(r)
+	l.add(r)
 	return nil
 }
 

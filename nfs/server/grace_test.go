@@ -173,3 +173,31 @@ func TestGraceDoesNotWaitForAClosedClient(t *testing.T) {
 		}
 	})
 }
+
+// The reply to an unlock is lost, and the server crashes when another host has the lock.
+func TestReleasedLockIsNotReclaimed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		a, b := r.host("a"), r.host("b")
+		f, next := r.file(a.Client, "f"), r.file(b.Client, "f")
+		r.lock(f, nil)
+		a.deaf.Store(true)
+		unlocked := make(chan error, 1)
+		go func() { unlocked <- f.Unlock(holder, "o", whole) }()
+		synctest.Wait()
+		r.lock(next, nil)
+		a.deaf.Store(false)
+		a.mu.Lock()
+		a.before = func([]byte) { time.Sleep(300 * time.Millisecond) } // it has not unlocked again when b returns
+		a.mu.Unlock()
+		b.cut()
+		r.crash()
+		for st := (Stats{}); st.Opens == 0; st = mustExport(r).stats() {
+			time.Sleep(time.Millisecond)
+		}
+		time.Sleep(400 * time.Millisecond)
+		b.heal()
+		must(t, next.Write(holder, 0, []byte("x")))
+		must(t, <-unlocked)
+	})
+}
