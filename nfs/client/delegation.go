@@ -129,7 +129,8 @@ func (c *Client) take() error {
 	d := &delegation{c: c, lost: make(chan struct{}), quit: make(chan struct{}), over: make(chan struct{}), wake: make(chan struct{}, 1),
 		writing: make(chan struct{}, 1), filled: make(chan struct{}, 1), moved: make(chan struct{}), habits: map[string]steps{}, ahead: map[uint32]uint32{}, begun: time.Now()}
 	rand.Read(d.id[:])
-	if _, err := d.ask(c.clientNumber(), proto.DelegateProbe); err != nil {
+	client := c.clientNumber() // from before the look at the files: the server refuses it if they lose something later
+	if _, err := d.ask(client, proto.DelegateProbe); err != nil {
 		return err
 	}
 	c.mode.lock()
@@ -146,7 +147,7 @@ func (c *Client) take() error {
 	if slices.ContainsFunc(files, (*File).hasLoss) {
 		return errors.New("files have errors that nobody has heard of yet")
 	}
-	if err := d.begin(by); err != nil {
+	if err := d.begin(by, client); err != nil {
 		return errors.Join(err, d.end(by))
 	}
 	var states []*openState
@@ -237,8 +238,8 @@ func (d *delegation) ask(client uint64, how uint32) (g grant, err error) {
 }
 
 // begin gets the delegation and the table.
-func (d *delegation) begin(by Caller) error {
-	g, err := d.ask(d.c.clientNumber(), proto.DelegateTake)
+func (d *delegation) begin(by Caller, client uint64) error {
+	g, err := d.ask(client, proto.DelegateTake)
 	if err != nil {
 		return err
 	}

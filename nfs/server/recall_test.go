@@ -2,6 +2,7 @@ package server
 
 import (
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -102,4 +103,35 @@ func TestAloneSoonAfterAVisitor(t *testing.T) {
 			r.t.Error("the volume is still shared")
 		}
 	})
+}
+
+// A host loses a lock while it asks for the volume. With a delegation nothing would stop the writes of its owner.
+func TestLockLostWhileTakingTheVolume(t *testing.T) {
+	for range 5 { // recovery and the request for the volume go on at the same moment
+		synctest.Test(t, func(t *testing.T) {
+			r := newTimelessRig(t)
+			a := r.host("a")
+			f := r.file(a.Client, "f")
+			r.lock(f, nil)
+			for i := range 100 { // to look at them takes a moment
+				r.file(a.Client, fmt.Sprint(i))
+			}
+			var once sync.Once
+			a.mu.Lock()
+			a.before = func([]byte) { once.Do(a.cut) } // the reply is late
+			a.mu.Unlock()
+			a.Take()
+			time.Sleep(11 * time.Second)
+			b := r.host("b")
+			next := r.file(b.Client, "f")
+			r.lock(next, nil)
+			must(t, next.Close(never))
+			b.Close()
+			a.heal()
+			time.Sleep(time.Second)
+			if err := f.Write(holder, 0, []byte("late")); err != syscall.EIO {
+				t.Errorf("a write under a lost lock: %v", err)
+			}
+		})
+	}
 }
