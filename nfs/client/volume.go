@@ -36,6 +36,9 @@ func do1[T any](c *Client, by Caller, own func(*delegation) (T, error), shared f
 		if err := c.awaitShared(by, d); err != nil {
 			return out, err
 		}
+		if c.own.Load() == d { // see closeDelegation
+			return out, ErrClosed
+		}
 	}
 }
 
