@@ -145,6 +145,8 @@ func (h *host) take() {
 	h.Take()
 	for range 100 {
 		if h.Exclusive() != 0 {
+			_, err = h.Getattr(never, nil) // waits for the last requests of Take, which a cut would stop
+			must(h.r.t, err)
 			return
 		}
 		time.Sleep(time.Second)
