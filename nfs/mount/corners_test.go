@@ -360,3 +360,20 @@ func TestLeasedDirectoriesAreNeverOld(t *testing.T) {
 		}
 	}
 }
+
+// A mount that was detached lives on while files are open. Two clients with one name would take each other's locks.
+func TestDetachedMountEndsBeforeTheNext(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	f, err := os.Create(v.mount(1) + "/f")
+	must(t, errors.Join(err, unix.Unmount(v.spec(1).Target, unix.MNT_DETACH)))
+	defer f.Close()
+	old, _ := read(v.spec(1).stateFile())
+	must(t, Mount(t.Context(), v.spec(1)))
+	soon(t, "after the next mount", func() error {
+		if line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", old.PID)); len(line) > 0 {
+			return errors.New("the process of the old one still runs")
+		}
+		return nil
+	})
+}

@@ -143,6 +143,9 @@ func clean(ctx context.Context, st Status) error {
 			return fmt.Errorf("remove dead mount %s: %w", st.Target, err)
 		}
 	}
+	if st.Kind == KindFUSE { // its process may still run, and has the same client identifier as the next
+		st.awaitExit(ctx)
+	}
 	return errors.Join(gone(os.Remove(st.stateFile())), gone(os.Remove(st.lockFile())))
 }
 
@@ -230,13 +233,11 @@ func unmount(ctx context.Context, stateDir, target string, flags int) error {
 	if !known {
 		return nil
 	}
-	if err := st.awaitExit(ctx); err != nil {
-		return err
-	}
+	st.awaitExit(ctx)
 	return errors.Join(gone(os.Remove(s.stateFile())), gone(os.Remove(s.lockFile())), gone(os.Remove(s.logFile())))
 }
 
-func (st Status) awaitExit(ctx context.Context) error {
+func (st Status) awaitExit(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
 	for st.alive() {
@@ -245,11 +246,10 @@ func (st Status) awaitExit(ctx context.Context) error {
 			if st.Kind == KindFUSE {
 				unix.Kill(st.PID, unix.SIGKILL) // it is unmounted, but cannot reach the server to close the session
 			}
-			return nil // the kernel's client may have users in containers, which need the process
+			return // the kernel's client may have users in containers, which need the process
 		case <-time.After(stopPoll):
 		}
 	}
-	return nil
 }
 
 // List returns the mounts recorded in stateDir, by target.
