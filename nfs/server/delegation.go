@@ -230,7 +230,7 @@ func (x *export) awaitOnly(cl *client) error {
 
 // mayDelegate is called with mu held.
 func (x *export) mayDelegate(cl *client) bool {
-	if x.grace() || x.delegation.Load() != nil || len(x.owners) != 1 || x.owners[cl.owner] != cl || x.vo.AllSquash {
+	if x.grace() || x.draining() || x.delegation.Load() != nil || len(x.owners) != 1 || x.owners[cl.owner] != cl || x.vo.AllSquash {
 		return false
 	}
 	if x.o.Delegate != nil && !x.o.Delegate() {

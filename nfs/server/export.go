@@ -48,6 +48,7 @@ type export struct {
 	files    map[store.Ino]*fileState
 	reclaim  map[string]bool // owners that may still reclaim; nil after the grace period
 	oldSess  []proto.SessionID
+	dropped  []*session // see draining
 	conns    map[*conn]bool
 	closed   bool
 	versions dataVersions

@@ -2,12 +2,16 @@ package server
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"iter"
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	nfsclient "appliance/nfs/client"
 	"appliance/nfs/proto"
@@ -36,7 +40,7 @@ func TestRequestsRepairDamage(t *testing.T) {
 		must(t, f.Commit(never))
 		a, err := c.Lookup(never, nil, name)
 		must(t, err)
-		must(t, os.Truncate(filepath.Join(r.dir, "v", "store", "data", fmt.Sprintf("%02x", a.Fileid), fmt.Sprint(a.Fileid)), 1))
+		must(t, r.damage(a.Fileid))
 		got := make([]byte, 10)
 		if err = request(f, a.FH); err == nil {
 			_, err = f.Read(never, 0, got)
@@ -45,4 +49,44 @@ func TestRequestsRepairDamage(t *testing.T) {
 			t.Errorf("%s: %q, %v", name, got, err)
 		}
 	}
+}
+
+// A write waits for a block of another copy while its host is fenced. It must not come after those of the next holder.
+func TestNextHolderWaitsForRunningRequests(t *testing.T) {
+	for _, alone := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			data := bytes.Repeat([]byte("x"), 4096)
+			var repaired atomic.Bool
+			r := newTimelessRig(t)
+			r.o.Blocks = func(string, store.Ino, uint64) iter.Seq[store.Block] {
+				time.Sleep(3 * time.Second)
+				repaired.Store(true)
+				return slices.Values([]store.Block{{Data: data}})
+			}
+			r.restart()
+			a, b := r.host("a"), r.host("b")
+			f := r.file(a.Client, "f")
+			r.lock(f, nil)
+			must(t, errors.Join(f.Write(holder, 0, data), f.Commit(holder)))
+			at, err := a.Lookup(never, nil, "f")
+			must(t, errors.Join(err, r.damage(at.Fileid)))
+			go f.Write(holder, 10, []byte("late"))
+			synctest.Wait()
+			a.cut()
+			defer a.heal()
+			must(t, r.server().Fence("v", "a"))
+			if alone {
+				b.take()
+			}
+			if r.lock(r.file(b.Client, "f"), nil); !repaired.Load() {
+				t.Errorf("alone %v: the next holder has the lock before the write of the last one is made", alone)
+			}
+			time.Sleep(3 * time.Second)
+		})
+	}
+}
+
+// damage cuts a data file.
+func (r *rig) damage(fileid uint64) error {
+	return os.Truncate(filepath.Join(r.dir, "v", "store", "data", fmt.Sprintf("%02x", fileid), fmt.Sprint(fileid)), 1)
 }

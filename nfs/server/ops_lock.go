@@ -109,7 +109,7 @@ func (c *compound) lock(sid proto.Stateid, isNew bool, owner string, r lockrange
 		f.queue.denied(c.client, r, now)
 		return c.denied(h, hr)
 	}
-	if f.delays(c.client, owner, now) {
+	if x.draining() || f.delays(c.client, owner, now) {
 		return proto.ErrDelay
 	}
 	if l == nil {

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"slices"
 	"time"
 
 	"appliance/nfs/lockrange"
@@ -171,6 +172,15 @@ func (x *export) dropOpen(o *openState) {
 // busy reports whether a client has state: it may not disappear.
 func (c *client) busy() bool { return len(c.sessions) > 0 || len(c.opens) > 0 }
 
+// draining reports whether a request of a dropped client still runs. It may write under a lock that is free now, so nobody
+// gets one meanwhile. Called with mu held.
+func (x *export) draining() bool {
+	x.dropped = slices.DeleteFunc(x.dropped, func(s *session) bool {
+		return !slices.ContainsFunc(s.slots, func(sl slot) bool { return sl.busy })
+	})
+	return len(x.dropped) > 0
+}
+
 // dropClient removes a client with all its state, in memory. Called with mu held.
 func (x *export) dropClient(c *client) {
 	if d := x.delegation.Load(); d != nil && d.c == c {
@@ -180,10 +190,12 @@ func (x *export) dropClient(c *client) {
 		x.dropOpen(o)
 		x.vol.Unpin(o.ino)
 	}
-	for id := range c.sessions {
+	for id, s := range c.sessions {
 		delete(x.sessions, id)
 		x.vol.Forget(id)
+		x.dropped = append(x.dropped, s)
 	}
+	x.draining() // forgets those that are idle
 	delete(x.clients, c.id)
 	if x.owners[c.owner] == c {
 		delete(x.owners, c.owner)
