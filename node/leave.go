@@ -1,18 +1,17 @@
 package node
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"appliance/lb/vip"
 	"appliance/node/config"
 	"appliance/node/volumes"
 	"appliance/raft/durable"
 	"appliance/raft/model"
+	"appliance/raft/mounts"
 	"appliance/sched/runtime/containerd"
 	"appliance/sched/runtime/network"
 
@@ -90,16 +89,10 @@ func removeSecrets(dir string) error {
 // removeData empties the data directory. It unmounts volumes first, since their files
 // belong to the cluster.
 func removeData(data string) error {
-	mounts, err := mountsBelow(data)
-	if err != nil {
-		return err
+	if err := mounts.DetachBelow(data); err != nil {
+		return fmt.Errorf("%w; nothing below %s was removed", err, data)
 	}
-	for _, m := range mounts {
-		if err := unix.Unmount(m, unix.MNT_DETACH); err != nil {
-			return fmt.Errorf("unmount %s: %w; nothing below %s was removed", m, err, data)
-		}
-	}
-	if left, err := mountsBelow(data); err != nil || len(left) > 0 {
+	if left, err := mounts.Below(data); err != nil || len(left) > 0 {
 		return fmt.Errorf("still mounted: %v %w; nothing below %s was removed", left, err, data)
 	}
 	entries, err := os.ReadDir(data)
@@ -112,27 +105,4 @@ func removeData(data string) error {
 		}
 	}
 	return nil
-}
-
-// mountsBelow lists the mount points below a directory, the deepest first
-// (proc(5), mountinfo, where spaces and some other characters are octal).
-func mountsBelow(dir string) ([]string, error) {
-	f, err := os.Open("/proc/self/mountinfo")
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-	var out []string
-	lines := bufio.NewScanner(f)
-	for lines.Scan() {
-		fields := strings.Fields(lines.Text())
-		if len(fields) < 5 {
-			continue
-		}
-		if at := unescape.Replace(fields[4]); strings.HasPrefix(at, strings.TrimSuffix(dir, "/")+"/") {
-			out = append([]string{at}, out...) // later mounts are on top
-		}
-	}
-	return out, lines.Err()
 }

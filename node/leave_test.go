@@ -14,11 +14,11 @@ import (
 
 func TestLeaveUnmountsBeforeItRemoves(t *testing.T) {
 	needs.Root(t)
-	shared, data := t.TempDir(), t.TempDir()
+	shared, data := t.TempDir(), filepath.Join(t.TempDir(), "link") // as to a larger disk
 	precious := filepath.Join(shared, "notes.db")
 	at := filepath.Join(data, "mounts", "a volume")
 	for _, err := range []error{
-		os.WriteFile(precious, []byte("everybody's"), 0o600), os.MkdirAll(at, 0o700),
+		os.Symlink(t.TempDir(), data), os.WriteFile(precious, []byte("everybody's"), 0o600), os.MkdirAll(at, 0o700),
 		os.WriteFile(filepath.Join(data, "own"), nil, 0o600), unix.Mount(shared, at, "", unix.MS_BIND, ""),
 	} {
 		if err != nil {

@@ -377,3 +377,20 @@ func TestDetachedMountEndsBeforeTheNext(t *testing.T) {
 		return nil
 	})
 }
+
+// The data directory is a link to a larger disk.
+func TestTargetBehindASymbolicLink(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	s, link := v.spec(1), filepath.Join(t.TempDir(), "link")
+	must(t, os.Symlink(filepath.Dir(s.Target), link))
+	s.Target = filepath.Join(link, filepath.Base(s.Target))
+	v.unmountLater(s)
+	must(t, Mount(t.Context(), s))
+	f, err := os.Create(s.Target + "/f")
+	must(t, err)
+	must(t, errors.Join(Mount(t.Context(), s), f.Sync(), f.Close(), Unmount(t.Context(), s.StateDir, s.Target)))
+	if _, err := os.Stat(s.Target + "/f"); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("after the unmount: %v", err)
+	}
+}

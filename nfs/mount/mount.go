@@ -144,7 +144,7 @@ func clean(ctx context.Context, st Status) error {
 		}
 	}
 	if st.Kind == KindFUSE { // its process may still run, and has the same client identifier as the next
-		st.awaitExit(ctx)
+		st.awaitExit(context.WithoutCancel(ctx)) // it may be saving changes
 	}
 	return errors.Join(gone(os.Remove(st.stateFile())), gone(os.Remove(st.lockFile())))
 }
@@ -306,6 +306,9 @@ func mounted(target string) bool {
 
 // mountAt returns nil unless the target is mounted.
 func mountAt(target string) *mountinfo.Info {
+	if dir, err := filepath.EvalSymlinks(filepath.Dir(target)); err == nil { // as in the kernel's list
+		target = filepath.Join(dir, filepath.Base(target))
+	}
 	for _, m := range slices.Backward(mountsOf("self", mountinfo.FSTypeFilter(fuseType, "nfs", "nfs4"))) {
 		if m.Mountpoint == target {
 			return m

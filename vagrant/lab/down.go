@@ -8,10 +8,11 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/vishvananda/netlink"
+
+	"appliance/raft/mounts"
 )
 
 // killTime limits the wait for all processes of a lab to end.
@@ -59,7 +60,7 @@ func Down(ctx context.Context, o Options) error {
 		_ = os.Remove(o.Dir) // succeeds only if it is empty: an Up was killed just after it made it
 		return nil
 	}
-	if err := unmountBelow(o.Dir); err != nil {
+	if err := mounts.DetachBelow(o.Dir); err != nil { // the lab mounts nothing in the host's namespace, but a test may have
 		return err
 	}
 	if err := os.RemoveAll(o.Dir); err != nil {
@@ -183,19 +184,4 @@ func thawAll(group string) error {
 		}
 	}
 	return err
-}
-
-// unmountBelow protects foreign files before the directory is removed: the lab
-// mounts nothing in the host's namespace, but a test may have.
-func unmountBelow(dir string) error {
-	points := mountPoints()
-	for i := len(points) - 1; i >= 0; i-- {
-		if !strings.HasPrefix(points[i], dir+"/") {
-			continue
-		}
-		if err := syscall.Unmount(points[i], syscall.MNT_DETACH); err != nil && err != syscall.EINVAL {
-			return fmt.Errorf("unmount %s: %w", points[i], err)
-		}
-	}
-	return nil
 }

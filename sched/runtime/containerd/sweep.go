@@ -1,16 +1,15 @@
 package containerd
 
 import (
-	"bufio"
 	"bytes"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
-	"strings"
 	"time"
+
+	"appliance/raft/mounts"
 
 	"golang.org/x/sys/unix"
 )
@@ -36,7 +35,7 @@ func Sweep(cfg Config) error {
 			return fmt.Errorf("sweep containers: processes %v survived SIGKILL for %s", pids, killWait)
 		}
 	}
-	err := errors.Join(unmountBelow(cfg.Run), unmountBelow(cfg.Root), removeEmptyCgroups(cfg.cgroup()))
+	err := errors.Join(mounts.DetachBelow(cfg.Run), mounts.DetachBelow(cfg.Root), removeEmptyCgroups(cfg.cgroup()))
 	for _, dir := range cgroupDirs(filepath.Dir(cfg.cgroup())) {
 		_ = os.Remove(dir) // not empty if there are other nodes
 	}
@@ -56,26 +55,4 @@ func (c *Config) shimPids() (pids []int) {
 		}
 	}
 	return pids
-}
-
-// unmountBelow unmounts everything below dir, the last mount first.
-func unmountBelow(dir string) error {
-	f, err := os.Open("/proc/self/mountinfo")
-	if err != nil {
-		return fmt.Errorf("sweep mounts: %w", err)
-	}
-	defer f.Close()
-	var points []string
-	for sc := bufio.NewScanner(f); sc.Scan(); {
-		if fields := strings.Fields(sc.Text()); len(fields) > 4 && strings.HasPrefix(fields[4], dir+"/") {
-			points = append(points, fields[4])
-		}
-	}
-	var errs []error
-	for _, p := range slices.Backward(points) {
-		if err := unix.Unmount(p, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOENT) {
-			errs = append(errs, fmt.Errorf("unmount %s: %w", p, err))
-		}
-	}
-	return errors.Join(errs...)
 }
