@@ -128,8 +128,18 @@ func (x *export) skipFormerUsers() {
 	}
 	uses := x.o.Users(x.name)
 	_ = x.expireOwners(func(owner string) bool { // fails if the volume has stopped
-		return len(x.conns) > 0 && x.reclaim[owner] && !uses(ownerNode(owner))
+		return x.reclaim[owner] && !uses(ownerNode(owner)) && x.connected(uses)
 	})
+}
+
+// connected reports whether a node that uses the volume has a connection. Called with mu held.
+func (x *export) connected(uses func(node string) bool) bool {
+	for c := range x.conns {
+		if c.peer == inside || uses(c.peer) {
+			return true
+		}
+	}
+	return false
 }
 
 // expireOwners expires clients, whether they have a session, or may reclaim, or both. It calls which with mu held.

@@ -82,9 +82,11 @@ func newExport(name string, v *store.Volume, f volumeFile, o Options, primary *c
 	}
 	x.oldSess = v.Origins()
 	x.awaited.Store(len(v.Delegations()) > 0)
-	x.mu.Lock()
-	x.maybeEndGrace()
-	x.mu.Unlock()
+	if !x.awaited.Load() { // to abandon a delegation waits for the copies: that is left to sweep
+		x.mu.Lock()
+		x.maybeEndGrace()
+		x.mu.Unlock()
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	x.stop = cancel
 	x.wg.Add(1)

@@ -201,3 +201,24 @@ func TestReleasedLockIsNotReclaimed(t *testing.T) {
 		must(t, <-unlocked)
 	})
 }
+
+// A job ends while its host resumes the delegation. Nobody waits, so its changes are not given up.
+func TestLastUserMayFinishItsRecovery(t *testing.T) {
+	alone(t, func(r *rig, a *host) {
+		var ended atomic.Bool
+		r.o.Users = func(string) func(string) bool { return func(string) bool { return !ended.Load() } }
+		f := r.file(a.Client, "f")
+		a.cut()
+		must(t, f.Write(never, 0, []byte("data")))
+		r.crash()
+		a.mu.Lock()
+		a.before = func([]byte) { time.Sleep(300 * time.Millisecond) }
+		a.mu.Unlock()
+		a.heal()
+		for mustExport(r).stats().Clients == 0 {
+			time.Sleep(time.Millisecond)
+		}
+		ended.Store(true)
+		must(t, f.Commit(never))
+	})
+}
