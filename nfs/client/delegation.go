@@ -543,7 +543,7 @@ func (c *Client) reopen(lost *delegation) error {
 					err = f.lock(by, owner, r)
 				}
 			}
-			if (lost != nil || err != nil) && !l.set.Empty() { // it stays after an unlock on the server
+			if (lost != nil || err != nil) && !l.set.Empty() { // an owner that has unlocked all keeps an empty entry
 				f.markLost(owner, l)
 			}
 		}

@@ -328,7 +328,8 @@ func (c *Client) destroy() {
 		if err != nil {
 			return
 		}
-		id, _ = next, c.createSession(next, seq) // after another restart the id is stale again
+		_ = c.createSession(next, seq) // fails after another restart; then the id is stale again
+		id = next
 	}
 }
 

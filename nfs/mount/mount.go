@@ -322,17 +322,23 @@ func mountAt(target string) *mountinfo.Info {
 // container started, that has the host's directory under it instead, which counts as well.
 func (s Spec) LostBy(pid int) bool {
 	own, alive := mountAt(s.Target), Status{Spec: s}.alive()
-	under := filepath.Join("/", filepath.Base(filepath.Dir(s.Target)), filepath.Base(s.Target)) + "/" // its file system may be mounted further up
 	return slices.ContainsFunc(mountsOf(strconv.Itoa(pid), nil), func(m *mountinfo.Info) bool {
-		if m.FSType != fuseType && strings.Contains(m.Root+"/", under) {
-			return true
+		if m.FSType != fuseType {
+			return s.bindsMountPoint(m)
 		}
-		if m.FSType != fuseType || m.Source != s.Volume || alive && own != nil && m.Major == own.Major && m.Minor == own.Minor {
+		if m.Source != s.Volume || alive && own != nil && m.Major == own.Major && m.Minor == own.Minor {
 			return false // without access to it, which could wait
 		}
 		_, err := os.Stat(fmt.Sprintf("/proc/%d/root%s", pid, m.Mountpoint))
 		return errors.Is(err, syscall.ENOTCONN)
 	})
+}
+
+// bindsMountPoint reports whether m is a bind mount of the directory under the volume's mount, or of a part of it. Only the
+// last two names are compared, because m.Root is a path within the host's file system, wherever that is mounted.
+func (s Spec) bindsMountPoint(m *mountinfo.Info) bool {
+	end := filepath.Join("/", filepath.Base(filepath.Dir(s.Target)), filepath.Base(s.Target))
+	return strings.Contains(m.Root+"/", end+"/")
 }
 
 // mountsOf returns the mounts of a process; none if it has ended.

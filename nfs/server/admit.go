@@ -74,13 +74,18 @@ func (s *Server) Readmit(volume string, which func(node string) bool) error {
 	return err
 }
 
+// users returns whether a node uses the volume now; this process always may. Options.Users must be set.
+func (x *export) users() func(node string) bool {
+	uses := x.o.Users(x.name)
+	return func(node string) bool { return node == inside || uses(node) }
+}
+
 // fenceFor checks that a peer uses the volume, and fences the nodes that do not. The caller holds x.admission.
 func (x *export) fenceFor(peer string) error {
 	if x.o.Users == nil {
 		return nil
 	}
-	users := x.o.Users(x.name)
-	uses := func(node string) bool { return node == inside || users(node) }
+	uses := x.users()
 	if !uses(peer) {
 		return fmt.Errorf("%w: %s no longer uses volume %s", ErrDenied, peer, x.name) // the client retries and gets the reason from Authorize
 	}
@@ -126,7 +131,7 @@ func (x *export) skipFormerUsers() {
 	if x.o.Users == nil || !x.inGrace() {
 		return
 	}
-	uses := x.o.Users(x.name)
+	uses := x.users()
 	_ = x.expireOwners(func(owner string) bool { // fails if the volume has stopped
 		return x.reclaim[owner] && !uses(ownerNode(owner)) && x.connected(uses)
 	})
@@ -135,7 +140,7 @@ func (x *export) skipFormerUsers() {
 // connected reports whether a node that uses the volume has a connection. Called with mu held.
 func (x *export) connected(uses func(node string) bool) bool {
 	for c := range x.conns {
-		if c.peer == inside || uses(c.peer) {
+		if uses(c.peer) {
 			return true
 		}
 	}

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	nfsclient "appliance/nfs/client"
+	"appliance/nfs/proto"
 )
 
 // crashWithout is crash, after which a host returns a second later than the others.
@@ -220,5 +222,21 @@ func TestLastUserMayFinishItsRecovery(t *testing.T) {
 		}
 		ended.Store(true)
 		must(t, f.Commit(never))
+	})
+}
+
+// The server has crashed between the end of a client and that of its delegation.
+func TestDelegationWithoutAClientEnds(t *testing.T) {
+	alone(t, func(r *rig, a *host) {
+		a.cut()
+		defer a.heal()
+		vol := mustExport(r).vol
+		_, err := vol.RemoveClient("a")
+		must(t, errors.Join(err, vol.Sync()))
+		if r.crash(); len(mustExport(r).vol.Delegations()) == 0 {
+			t.Error("it was abandoned while the volume was opened, which must not wait for copies")
+		}
+		_, _, err = r.host("b").Create(r.within(2*time.Second), nil, "f", proto.SetAttr{}, false, [8]byte{})
+		must(t, err)
 	})
 }
