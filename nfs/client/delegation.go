@@ -150,10 +150,33 @@ func (c *Client) take() error {
 	if err := d.begin(by, client); err != nil {
 		return errors.Join(err, d.end(by))
 	}
-	var states []*openState
+	states, err := c.adopt(d, client, files)
+	if err != nil {
+		return errors.Join(err, d.end(by))
+	}
+	c.wg.Go(d.stream)
+	c.wg.Go(d.watch)
+	for _, s := range states {
+		if err := c.closeState(by, s); err != nil {
+			c.cfg.Log.Debug("open file was not closed on the server", "err", err)
+		}
+	}
+	c.DataVersion(by) // so that no open has to wait for it
+	c.cfg.Log.Info("volume is used by this host alone")
+	return nil
+}
+
+// adopt moves the open files into a new delegation, and returns their opens on the server. Recovery sees all of that or
+// nothing: it resumes only a delegation that was adopted.
+func (c *Client) adopt(d *delegation, client uint64, files []*File) (states []*openState, err error) {
+	c.gate.enter(Caller{})
+	defer c.gate.leave()
+	if c.clientID != client {
+		return nil, errLost
+	}
 	for _, f := range files {
 		if err := d.tree.Pin(store.Ino(f.fileid)); err != nil {
-			return errors.Join(err, d.end(by))
+			return nil, err
 		}
 	}
 	for _, f := range files {
@@ -166,16 +189,7 @@ func (c *Client) take() error {
 	d.data = &c.ring
 	d.period = c.periods.Add(1)
 	c.own.Store(d)
-	c.wg.Go(d.stream)
-	c.wg.Go(d.watch)
-	for _, s := range states {
-		if err := c.closeState(by, s); err != nil {
-			c.cfg.Log.Debug("open file was not closed on the server", "err", err)
-		}
-	}
-	c.DataVersion(by) // so that no open has to wait for it
-	c.cfg.Log.Info("volume is used by this host alone")
-	return nil
+	return states, nil
 }
 
 // hasLoss reports whether the file has lost its open, a lock, or data that was written under one.

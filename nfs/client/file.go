@@ -19,6 +19,8 @@ type openState struct {
 	sid   proto.Stateid // written with the gate held
 	late  bool          // reopened after the grace period: locks cannot be reclaimed
 	lost  atomic.Bool   // the file does not exist on the server any more
+
+	closing atomic.Bool // CLOSE was sent: another client may have its locks before the reply is here
 }
 
 // File is an open file, shared by all openers on this host. Safe for concurrent use.
@@ -259,6 +261,7 @@ func (c *Client) create(by Caller, dir []byte, name string, set proto.SetAttr, e
 // closeState sends CLOSE. The state is removed even after an error, in the background if the caller is killed.
 func (c *Client) closeState(by Caller, s *openState) error {
 	err := c.do(by, request{func(o *ops) {
+		s.closing.Store(true)
 		o.putfh(s.fh)
 		o.op(proto.OpClose)
 		o.e.U32(0)

@@ -105,7 +105,10 @@ func (f *File) lock(by Caller, owner string, r lockrange.Range) error {
 	if err != nil {
 		return err
 	}
-	err = f.c.doOpen(by, f, s, request{func(o *ops) { s.encodeLock(o, f.c.clientID, owner, r, false) }, f.noteLock(owner, r)})
+	err = f.c.doOpen(by, f, s, request{func(o *ops) {
+		f.noteDowngrade(owner, r)
+		s.encodeLock(o, f.c.clientID, owner, r, false)
+	}, f.noteLock(owner, r)})
 	if errors.Is(err, proto.ErrDenied) {
 		return syscall.EAGAIN
 	}
@@ -115,6 +118,16 @@ func (f *File) lock(by Caller, owner string, r lockrange.Range) error {
 		f.mu.Unlock()
 	}
 	return err
+}
+
+// noteDowngrade records a read lock that cannot be denied before it is sent. Others may have one, too, before the reply is
+// here, so the write lock must not be reclaimed.
+func (f *File) noteDowngrade(owner string, r lockrange.Range) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l := f.locks[owner]; l != nil && !r.Write && l.set.Covers(r) {
+		l.set.Lock(r)
+	}
 }
 
 // noteKilled makes the next Release of an owner wait for all running requests. Called with mu held.

@@ -242,7 +242,7 @@ func (c *Client) reclaimFile(f *File) error {
 	s, pending := f.open, slices.Clone(f.pending)
 	locks := maps.Clone(f.locks)
 	f.mu.Unlock()
-	if s == nil {
+	if s == nil || s.closing.Load() {
 		return nil
 	}
 	for owner, l := range locks {

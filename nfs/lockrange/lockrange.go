@@ -61,6 +61,19 @@ func (s *Set) Conflict(r Range) (Range, bool) {
 	return Range{}, false
 }
 
+// Covers reports whether each byte of r is locked, for reading or writing.
+func (s *Set) Covers(r Range) bool {
+	for _, h := range s.rs {
+		if h.Start <= r.Start && r.Start <= h.End {
+			if r.End <= h.End {
+				return true
+			}
+			r.Start = h.End + 1
+		}
+	}
+	return false
+}
+
 // Lock adds r, which replaces (upgrades or downgrades) the owner's locks in that range.
 func (s *Set) Lock(r Range) {
 	s.Unlock(r)

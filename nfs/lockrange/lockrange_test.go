@@ -1,6 +1,7 @@
 package lockrange
 
 import (
+	"slices"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -56,6 +57,9 @@ func check(t *rapid.T, s *Set, model []int) {
 	}
 	if _, c := s.Conflict(probe); c != want {
 		t.Fatalf("conflict is %v, want %v", c, want)
+	}
+	if s.Covers(probe) == slices.Contains(model[3:10], 0) {
+		t.Fatalf("covered is %v: %v", s.Covers(probe), rs)
 	}
 }
 

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -128,7 +129,7 @@ func (r *rig) hostWith(cfg nfsclient.Config) *host {
 			return nil, errClosed
 		}
 		c, err := r.dial(ctx)
-		l := &link{Conn: c, h: h, gone: make(chan struct{}), sent: make(chan []byte, 1000)}
+		l := &link{Conn: c, h: h, received: bufio.NewReaderSize(c, 1<<20), gone: make(chan struct{}), sent: make(chan []byte, 1000)}
 		go l.deliver()
 		return l, err
 	}
@@ -183,15 +184,18 @@ type link struct {
 	h    *host
 	gone chan struct{}
 	once sync.Once
-	sent chan []byte // as in the buffers of a connection
+
+	// As in the buffers of a connection.
+	sent     chan []byte
+	received *bufio.Reader
 }
 
 func (l *link) Read(b []byte) (int, error) {
-	n, err := l.Conn.Read(b)
+	n, err := l.received.Read(b)
 	l.h.wait(l.gone)
 	for err == nil && l.h.deaf.Load() {
 		n = 0
-		_, err = l.Conn.Read(b)
+		_, err = l.received.Read(b)
 	}
 	return n, err
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	nfsclient "appliance/nfs/client"
+	"appliance/nfs/lockrange"
 	"appliance/nfs/proto"
 )
 
@@ -176,31 +177,64 @@ func TestGraceDoesNotWaitForAClosedClient(t *testing.T) {
 	})
 }
 
-// The reply to an unlock is lost, and the server crashes when another host has the lock.
+// The reply to a request that gives up a lock is lost, and the server crashes when another host has the range.
 func TestReleasedLockIsNotReclaimed(t *testing.T) {
+	shared := lockrange.Range{Start: 10, End: 19}
+	for name, release := range map[string]func(*nfsclient.File) error{
+		"unlock":    func(f *nfsclient.File) error { return f.Unlock(holder, "o", whole) },
+		"close":     func(f *nfsclient.File) error { return f.Close(never) },
+		"downgrade": func(f *nfsclient.File) error { return f.Lock(holder, "o", shared) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newTimelessRig(t)
+				a, b := r.host("a"), r.host("b")
+				f, next := r.file(a.Client, "f"), r.file(b.Client, "f")
+				r.lock(f, nil)
+				released := a.withoutReply(func() error { return release(f) })
+				must(t, next.Lock(never, "o", shared))
+				a.mu.Lock()
+				a.before = func([]byte) { time.Sleep(300 * time.Millisecond) } // it has not repeated its request when b returns
+				a.mu.Unlock()
+				b.cut()
+				r.crash()
+				for st := (Stats{}); st.Opens == 0; st = mustExport(r).stats() {
+					time.Sleep(time.Millisecond)
+				}
+				time.Sleep(400 * time.Millisecond)
+				b.heal()
+				must(t, next.Write(holder, 0, []byte("x")))
+				must(t, <-released)
+			})
+		})
+	}
+}
+
+// withoutReply returns when the server has executed a request, whose reply is lost. The result comes on the next connection.
+func (h *host) withoutReply(request func() error) <-chan error {
+	h.deaf.Store(true)
+	defer h.deaf.Store(false)
+	result := make(chan error, 1)
+	go func() { result <- request() }()
+	synctest.Wait()
+	return result
+}
+
+// A read lock that reaches beyond its owner's write lock can be denied. Then that remains one, also after a crash.
+func TestDeniedDowngradeKeepsTheWriteLock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTimelessRig(t)
-		a, b := r.host("a"), r.host("b")
-		f, next := r.file(a.Client, "f"), r.file(b.Client, "f")
-		r.lock(f, nil)
-		a.deaf.Store(true)
-		unlocked := make(chan error, 1)
-		go func() { unlocked <- f.Unlock(holder, "o", whole) }()
-		synctest.Wait()
-		r.lock(next, nil)
-		a.deaf.Store(false)
-		a.mu.Lock()
-		a.before = func([]byte) { time.Sleep(300 * time.Millisecond) } // it has not unlocked again when b returns
-		a.mu.Unlock()
-		b.cut()
+		a := r.host("a")
+		f, other := r.file(a.Client, "f"), r.file(r.host("b").Client, "f")
+		must(t, f.Lock(never, "o", lockrange.Range{End: 9, Write: true}))
+		must(t, other.Lock(never, "o", lockrange.Range{Start: 10, End: 19, Write: true}))
+		denied := a.withoutReply(func() error { return f.Lock(holder, "o", lockrange.Range{End: 19}) })
 		r.crash()
-		for st := (Stats{}); st.Opens == 0; st = mustExport(r).stats() {
-			time.Sleep(time.Millisecond)
+		for _, err := range []error{<-denied, other.Lock(never, "o", lockrange.Range{End: 9})} {
+			if err != syscall.EAGAIN {
+				t.Errorf("a read lock on the write lock of the other host: %v", err)
+			}
 		}
-		time.Sleep(400 * time.Millisecond)
-		b.heal()
-		must(t, next.Write(holder, 0, []byte("x")))
-		must(t, <-unlocked)
 	})
 }
 

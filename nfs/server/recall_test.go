@@ -10,6 +10,7 @@ import (
 	"time"
 
 	nfsclient "appliance/nfs/client"
+	"appliance/nfs/proto"
 )
 
 // atEachRequest runs a test several times. Its fault happens at the host's first request after arm, then at the second, and so
@@ -134,4 +135,35 @@ func TestLockLostWhileTakingTheVolume(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The server crashes just after it has sent the table. The host reclaims its state while it decodes that.
+func TestCrashAfterTheTableKeepsLocks(t *testing.T) {
+	alone(t, func(r *rig, filler *host) {
+		for i := range 10000 { // to decode them takes a moment
+			must(t, r.file(filler.Client, fmt.Sprint(i)).Close(never))
+		}
+		filler.Close()
+		a := r.host("a")
+		f := r.file(a.Client, "f")
+		r.lock(f, nil)
+		asked := 0
+		a.mu.Lock()
+		a.before = func([]byte) {
+			if d := mustExport(r).delegation.Load(); d != nil && asked >= 0 {
+				if asked += proto.MaxTablePart; asked >= len(d.table) {
+					asked = -1
+					a.cut() // the reply is late
+				}
+			}
+		}
+		a.mu.Unlock()
+		a.Take()
+		synctest.Wait()
+		r.crash()
+		a.heal()
+		time.Sleep(time.Second)
+		must(t, f.Write(holder, 0, []byte("x")))
+		r.lock(r.file(r.host("b").Client, "f"), syscall.EAGAIN)
+	})
 }
