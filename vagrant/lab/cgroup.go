@@ -1,7 +1,6 @@
 package lab
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -24,14 +24,13 @@ type hierarchy struct {
 }
 
 func hierarchies() ([]hierarchy, error) {
-	f, err := os.Open("/proc/self/mountinfo")
+	all, err := mountinfo.GetMounts(nil)
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
 	var list []hierarchy
-	for lines := bufio.NewScanner(f); lines.Scan(); {
-		if h, ok := parseHierarchy(lines.Text()); ok {
+	for _, m := range all {
+		if h, ok := hierarchyOf(m); ok {
 			list = append(list, h)
 		}
 	}
@@ -41,15 +40,13 @@ func hierarchies() ([]hierarchy, error) {
 	return list, nil
 }
 
-// parseHierarchy reads one line of mountinfo (proc(5)).
-func parseHierarchy(line string) (hierarchy, bool) {
-	left, right, ok := strings.Cut(line, " - ")
-	mount, super := strings.Fields(left), strings.Fields(right)
-	if !ok || len(mount) < 5 || len(super) < 3 || !strings.HasPrefix(mount[4], "/sys/fs/cgroup") {
+// hierarchyOf returns false for other mounts.
+func hierarchyOf(m *mountinfo.Info) (hierarchy, bool) {
+	if !strings.HasPrefix(m.Mountpoint, "/sys/fs/cgroup") {
 		return hierarchy{}, false
 	}
-	h := hierarchy{point: mount[4]}
-	switch super[0] {
+	h := hierarchy{point: m.Mountpoint}
+	switch m.FSType {
 	case "cgroup2":
 		h.v2 = true
 		return h, true
@@ -58,7 +55,7 @@ func parseHierarchy(line string) (hierarchy, bool) {
 		return hierarchy{}, false
 	}
 	var keep []string
-	for _, o := range strings.Split(super[2], ",") {
+	for _, o := range strings.Split(m.VFSOptions, ",") {
 		switch {
 		case o == "rw", o == "ro", o == "xattr", o == "noprefix", o == "clone_children", strings.HasPrefix(o, "release_agent="):
 		default:

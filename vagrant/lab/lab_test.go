@@ -18,8 +18,9 @@ import (
 	"testing"
 	"time"
 
-	"appliance/raft/needs"
+	"github.com/moby/sys/mountinfo"
 
+	"appliance/raft/needs"
 	"appliance/vagrant"
 )
 
@@ -84,10 +85,12 @@ func assertNothingLeft(t *testing.T, o Options) {
 	if _, err := net.InterfaceByName(hostLink(o.Name)); err == nil {
 		t.Errorf("link %s left", hostLink(o.Name))
 	}
-	for _, p := range mountPoints() {
-		if strings.HasPrefix(p, o.Dir) {
-			t.Errorf("mount %s left", p)
-		}
+	left, err := mountinfo.GetMounts(mountinfo.PrefixFilter(o.Dir))
+	if err != nil {
+		t.Error(err)
+	}
+	for _, m := range left {
+		t.Errorf("mount %s left", m.Mountpoint)
 	}
 	if groups, _ := filepath.Glob("/sys/fs/cgroup/*/" + cgroupOf(o.Name)); len(groups) > 0 {
 		t.Errorf("control groups left: %v", groups)

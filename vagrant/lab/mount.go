@@ -6,8 +6,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
+
+	"github.com/moby/sys/mountinfo"
 )
 
 func mount(source, target, kind string, flags uintptr, data string) error {
@@ -64,7 +65,7 @@ func fillRoot(cfg machineConfig, root string, list []hierarchy) error {
 	// An overlay has only one file system of the host; others with programs are
 	// bind-mounted.
 	for _, dir := range []string{"/usr", "/opt", "/home", "/nix"} {
-		if isMountPoint(dir) {
+		if found, _ := mountinfo.GetMounts(mountinfo.SingleEntryFilter(dir)); len(found) > 0 {
 			if err := bind(dir, in(dir)); err != nil {
 				return err
 			}
@@ -175,25 +176,4 @@ func pivot(root string) error {
 		return fmt.Errorf("unmount the host's root: %w", err)
 	}
 	return os.Chdir("/")
-}
-
-func isMountPoint(path string) bool {
-	for _, p := range mountPoints() {
-		if p == path {
-			return true
-		}
-	}
-	return false
-}
-
-// mountPoints lists this process's mounts, oldest first.
-func mountPoints() []string {
-	text, _ := os.ReadFile("/proc/self/mountinfo")
-	var points []string
-	for _, line := range strings.Split(string(text), "\n") {
-		if f := strings.Fields(line); len(f) > 4 {
-			points = append(points, f[4])
-		}
-	}
-	return points
 }

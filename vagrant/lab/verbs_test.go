@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/moby/sys/mountinfo"
+
 	"appliance/vagrant"
 )
 
@@ -151,7 +153,7 @@ func TestCutsBetween(t *testing.T) {
 	}
 }
 
-func TestParseHierarchy(t *testing.T) {
+func TestHierarchyOf(t *testing.T) {
 	for _, tt := range []struct {
 		name, line string
 		want       hierarchy
@@ -162,10 +164,13 @@ func TestParseHierarchy(t *testing.T) {
 		{"v1 named", "36 34 0:31 / /sys/fs/cgroup/systemd rw shared:9 - cgroup cgroup rw,xattr,release_agent=/x,name=systemd", hierarchy{point: "/sys/fs/cgroup/systemd", options: "name=systemd"}, true},
 		{"elsewhere", "36 34 0:31 / /mnt/cg rw - cgroup2 cgroup2 rw", hierarchy{}, false},
 		{"other kind", "36 34 0:31 / /sys/fs/cgroup rw - tmpfs tmpfs rw", hierarchy{}, false},
-		{"broken", "36", hierarchy{}, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			if got, ok := parseHierarchy(tt.line); got != tt.want || ok != tt.ok {
+			all, err := mountinfo.GetMountsFromReader(strings.NewReader(tt.line), nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got, ok := hierarchyOf(all[0]); got != tt.want || ok != tt.ok {
 				t.Errorf("%+v %v", got, ok)
 			}
 		})
