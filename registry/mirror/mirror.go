@@ -107,14 +107,24 @@ func (m *Mirror) Fetch(ctx context.Context, image ref.Reference) (ref.Digest, er
 	}
 }
 
-// copied returns the copy of an image, if it is complete. After the restore of a snapshot, the
-// index may have copies whose content is gone.
+// copied returns the copy of an image, if it is complete. After the restore of a snapshot, or damage
+// on the only master, the index may have copies whose content is gone.
 func (m *Mirror) copied(ctx context.Context, image ref.Reference, d ref.Digest) (known registry.Manifest, ok bool) {
 	known, err := m.Index.Manifest(ctx, image.Mirror(), string(d))
-	if err == nil {
-		_, err = m.Blobs.Replicate(ctx, d)
+	if err != nil {
+		return known, false
 	}
-	return known, err == nil
+	for _, part := range append([]ref.Digest{d}, known.Blobs...) {
+		if _, err := m.Blobs.Replicate(ctx, part); err != nil {
+			return known, false
+		}
+	}
+	for _, child := range known.Manifests {
+		if _, ok := m.copied(ctx, image, child); !ok {
+			return known, false
+		}
+	}
+	return known, true
 }
 
 // keep starts the grace period of an image again, so that it is not deleted

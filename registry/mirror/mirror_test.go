@@ -199,6 +199,27 @@ func TestImagesStayWithoutTheirRegistry(t *testing.T) {
 	}
 }
 
+// The only master has lost one file of an image, whichever. The next deployment brings it back.
+func TestLostPartsAreFetchedAgain(t *testing.T) {
+	m := memory{}
+	s := newSite(t, registry.AllowAll, httptest.NewServer)
+	index := m.document(registry.Document{MediaType: registry.MediaIndex, Manifests: []registry.Descriptor{m.image("amd64", random(100))}})
+	s.push(t, m, index, "team/web", "1")
+	mirror := newMirror(t, &Host{Name: s.host, PlainHTTP: true, Named: true})
+	mirror.must(t, s.host+"/team/web:1")
+	for part, content := range m {
+		for _, version := range []string{":1", "@" + string(index.Digest)} {
+			if err := mirror.Uploads.Delete(part); err != nil {
+				t.Fatal(err)
+			}
+			mirror.must(t, s.host+"/team/web"+version)
+			if _, err := mirror.Uploads.Stat(part); err != nil {
+				t.Fatalf("%q is still missing: %v", content, err)
+			}
+		}
+	}
+}
+
 // Docker Hub limits the requests for manifests, and a deployment asks several times.
 func TestKnownTagsCostNoPull(t *testing.T) {
 	m := memory{}
