@@ -12,6 +12,7 @@ import (
 	"appliance/node/core"
 	"appliance/node/doctor"
 	"appliance/node/health"
+	"appliance/node/images"
 	"appliance/node/pressure"
 )
 
@@ -80,7 +81,10 @@ func (n *Node) readMore(s *doctor.Sample) {
 		s.Conflict = err.Error()
 	}
 	s.Damaged, s.Unserved = slices.Clone(n.volumes.Damaged()), n.volumes.Faults()
-	s.Quotas = n.volumes.Quotas()
+	s.Quotas, s.NoImage = n.volumes.Quotas(), nil
+	if n.leads() {
+		s.NoImage = images.Lacking(n.store.Snapshot(), n.blobs.Lost())
+	}
 	if n.voter != nil {
 		at, index := archives.Newest(n.cfg.Dir(config.SnapshotDir))
 		s.Damaged = append(s.Damaged, n.archives.Damaged()...)

@@ -180,6 +180,15 @@ func checkUnserved(s *Sample, _ Previous) []Finding {
 	return out
 }
 
+func checkImages(s *Sample, _ Previous) []Finding {
+	if len(s.NoImage) == 0 {
+		return nil
+	}
+	return []Finding{{Code: LostImage, Severity: Error, hold: partHold, What: "no master has the whole image of " + count(len(s.NoImage), "app") + ": " + some(s.NoImage),
+		Why: "the state was restored without the images, or their last copy is lost; such an app starts only on nodes that still have its image",
+		Fix: "build or push each image again, unless it is of another registry; then deploy its app again"}}
+}
+
 func checkVolumes(s *Sample, _ Previous) []Finding {
 	var out []Finding
 	var few, stale []string // one finding for all: the loss of a master concerns most volumes

@@ -28,7 +28,8 @@ type Sample struct {
 	Damaged  []Damage
 	Volumes  []Volume
 	Unserved []VolumeFault
-	Quotas   []Quota // of the volumes whose primary this node is
+	Quotas   []Quota  // of the volumes whose primary this node is
+	NoImage  []string // apps whose image no master has; only the leader tells
 	Backup   Backup
 	Version  string
 	Nodes    []Member // without those that have left

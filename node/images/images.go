@@ -177,6 +177,25 @@ func (x Index) Wanted() peer.Wanted {
 	}
 }
 
+// Lacking returns the apps with instances whose image has one of the lost blobs, ordered by id.
+func Lacking(snap *state.Snapshot, lost map[ref.Digest]bool) (apps []string) {
+	if len(lost) == 0 {
+		return nil
+	}
+	parts := map[string][]string{} // by digest of a manifest
+	for m := range state.Manifests.All(snap) {
+		parts[m.Digest] = slices.Concat(parts[m.Digest], m.Blobs, m.Manifests)
+	}
+	var lacks func(digest string) bool // ends, since a manifest cannot contain its own digest
+	lacks = func(digest string) bool { return lost[ref.Digest(digest)] || slices.ContainsFunc(parts[digest], lacks) }
+	for a := range state.Apps.All(snap) {
+		if r := state.Releases.Get(snap, model.ReleaseKey(a.ID, a.Release)); r != nil && a.Instances > 0 && lacks(r.Digest) {
+			apps = append(apps, a.ID)
+		}
+	}
+	return apps
+}
+
 // propose proposes c and converts errors to those of the registry.
 func (x Index) propose(ctx context.Context, c command.Command) error {
 	_, err := command.Do(ctx, x.Proposer, c)

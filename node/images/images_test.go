@@ -116,3 +116,24 @@ func TestConfigOfAnIndex(t *testing.T) {
 		t.Errorf("%+v, %v", got, err)
 	}
 }
+
+func TestAppsThatLackTheirImage(t *testing.T) {
+	c := commandtest.New()
+	for _, m := range []model.Manifest{
+		{Repo: "web", Digest: "web", Blobs: []string{"base", "program"}},
+		{Repo: "db", Digest: "db-amd64", Blobs: []string{"base", "server"}},
+		{Repo: "db", Digest: "db", Manifests: []string{"db-amd64"}},
+		{Repo: "job", Digest: "job", Blobs: []string{"base"}},
+	} {
+		c.Must(&command.PutManifest{Manifest: m})
+	}
+	for name, instances := range map[string]int{"web": 2, "db": 1, "job": 0} {
+		spec := model.AppSpec{ID: "/test/" + name, Image: name, Instances: instances}
+		c.Must(&command.CreateRelease{Release: model.Release{App: spec.ID, Spec: spec, Digest: name}, Instances: instances, Deployment: model.Deployment{ID: name, Kind: "deploy"}})
+	}
+	for lost, want := range map[ref.Digest]string{"base": "/test/db /test/web", "web": "/test/web", "server": "/test/db", "db-amd64": "/test/db", "job": "", "other": ""} {
+		if got := strings.Join(Lacking(c.Store.Snapshot(), map[ref.Digest]bool{lost: true}), " "); got != want {
+			t.Errorf("without %s: %q, want %q", lost, got, want)
+		}
+	}
+}

@@ -41,7 +41,7 @@ func (s *Service) repairLoop(ctx context.Context) {
 			return
 		}
 		if fetched > 0 || missing != before {
-			s.Log.Info("blobs repaired", "fetched", fetched, "still_missing", missing, "on_no_master", len(s.lostBlobs()))
+			s.Log.Info("blobs repaired", "fetched", fetched, "still_missing", missing, "on_no_master", len(s.Lost()))
 		}
 		if before = missing; missing > 0 {
 			limit, retry = retry, min(2*retry, maxRepairPause)
@@ -62,7 +62,7 @@ func (s *Service) repairLoop(ctx context.Context) {
 // repair fetches the blobs that are missing here. Those that are lost, as after a restore of the state alone, come last, and are
 // no error: to wait or to start a master would not help.
 func (s *Service) repair(ctx context.Context, wanted Wanted) (fetched, missing int, err error) {
-	was, lost := s.lostBlobs(), map[ref.Digest]bool{}
+	was, lost := s.Lost(), map[ref.Digest]bool{}
 	all := slices.Collect(s.filter(ctx, wanted, false))
 	for _, again := range []bool{false, true} {
 		for _, d := range all {
@@ -88,7 +88,8 @@ func (s *Service) repair(ctx context.Context, wanted Wanted) (fetched, missing i
 	return fetched, missing, err
 }
 
-func (s *Service) lostBlobs() map[ref.Digest]bool {
+// Lost returns the wanted blobs that no master had at the last repair. The map must not be changed.
+func (s *Service) Lost() map[ref.Digest]bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.lost
@@ -124,7 +125,7 @@ func (s *Service) checkOthers(ctx context.Context, here bool) error {
 	all, searching := errgroup.WithContext(ctx)
 	all.SetLimit(maxSearches)
 	for d := range s.filter(searching, s.Wanted(), here) {
-		if !here && s.lostBlobs()[d] {
+		if !here && s.Lost()[d] {
 			continue
 		}
 		all.Go(func() error {

@@ -3,6 +3,7 @@ package demo
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -49,4 +50,21 @@ func TestNewServer(t *testing.T) {
 
 	c.eventually(func(ctx context.Context) error { _, err := c.run(ctx, on("mm2", "deploy", "later")...); return err })
 	c.says("kept kept", on("mm2", "exec", "later", "--", "sh", "-c", "read line </data/file; echo $line $WORD")...)
+
+	// Then its disk loses the files of the images.
+	c.must("lab", "stop", "mm2")
+	c.check(os.RemoveAll(filepath.Join(c.o.Dir, "mm2/data/blobs")))
+	c.must("lab", "start", "mm2")
+	lost := func(ctx context.Context) error {
+		return c.prints(ctx, "whole image of 1 app: /test/later", on("mm2", "doctor")...)
+	}
+	c.eventually(lost)
+	c.buildShell("later", "mm2", "")
+	c.must(on("mm2", "deploy", "later")...)
+	c.eventually(func(ctx context.Context) error {
+		if lost(ctx) == nil {
+			return errors.New("the doctor still misses the image")
+		}
+		return nil
+	})
 }
