@@ -13,6 +13,7 @@ import (
 	"time"
 
 	nfsclient "appliance/nfs/client"
+	"appliance/nfs/lockrange"
 	"appliance/nfs/proto"
 )
 
@@ -21,8 +22,8 @@ const (
 	calmTime   = 3 * time.Second // for all that still waits a second after a storm; much less than any lease or timeout
 )
 
-// Hosts increment counters under locks, and come and go, in storms of faults. A seed decides the faults, but not the order of
-// goroutines: repeat one that has failed with -count.
+// Hosts increment counters under locks, append to a log, change names, and come and go, in storms of faults. A seed decides the
+// faults, but not the order of goroutines: repeat one that has failed with -count.
 func TestHostsAtOnce(t *testing.T) {
 	for seed := range uint64(stormSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -55,7 +56,8 @@ type world struct {
 	steps  map[*step]bool
 	acked  [2]counter         // the last one of each file
 	values map[[2]uint64]bool // all that were committed, by file
-	tried  uint64             // increments
+	tried  uint64             // increments and lines
+	lines  []uint64           // of the log that were committed
 }
 
 // counter is the content of a file.
@@ -216,6 +218,29 @@ func (w *world) end() {
 	}
 	w.running.Wait()
 	time.Sleep(time.Second) // for requests on their way
+	if !w.t.Failed() {
+		w.checkLog()
+	}
+}
+
+// checkLog looks for lines that are lost or repeated.
+func (w *world) checkLog() {
+	buf := make([]byte, 8*w.tried+8)
+	n, err := w.file(w.host("reader").Client, "log").Read(never, 0, buf)
+	must(w.t, err)
+	seen := map[uint64]bool{}
+	for line := range slices.Chunk(buf[:n], 8) {
+		no := binary.BigEndian.Uint64(line)
+		if seen[no] || no == 0 {
+			w.t.Errorf("the log has line %d too often", no)
+		}
+		seen[no] = true
+	}
+	for _, no := range w.lines {
+		if !seen[no] {
+			w.t.Errorf("the log lacks line %d", no)
+		}
+	}
 }
 
 // start mounts the volume, unless the last mount is still there.
@@ -286,6 +311,9 @@ func (w *world) program(m *mount, owner string, rnd *rand.Rand) {
 			if !w.do(m, "transaction", func() error { return w.increment(f, by, no, rnd) }) {
 				w.do(m, "rollback", func() error { return errors.Join(f.Commit(by), f.Release(by, owner)) })
 			}
+			if rnd.IntN(3) == 0 {
+				w.do(m, "requests that cannot be repeated", func() error { return w.unrepeatable(m) })
+			}
 			time.Sleep(pause(rnd, time.Second))
 		}
 		w.do(m, "close", func() error { return errors.Join(f.Release(never, owner), f.Close(never)) })
@@ -325,5 +353,38 @@ func (w *world) increment(f *nfsclient.File, by nfsclient.Caller, no int, rnd *r
 			w.acked[no] = next
 		}
 	})
+	if rnd.IntN(3) == 0 {
+		if err := f.Lock(by, by.Owners[0], lockrange.Range{End: whole.End}); err != nil {
+			return fmt.Errorf("downgrade: %w", err)
+		}
+		time.Sleep(pause(rnd, 100*time.Millisecond))
+	}
 	return f.Unlock(by, by.Owners[0], whole)
+}
+
+// unrepeatable appends a line to the log, and changes names in ways that fail the second time.
+func (w *world) unrepeatable(m *mount) error {
+	var no uint64
+	w.locked(func() { w.tried++; no = w.tried })
+	line, name := binary.BigEndian.AppendUint64(nil, no), fmt.Sprint(no)
+	log, _, err := m.Create(never, nil, "log", proto.SetAttr{}, false, [8]byte{})
+	if err != nil {
+		return fmt.Errorf("open the log: %w", err)
+	}
+	by := nfsclient.Caller{Opener: log.Opener()}
+	if err := errors.Join(log.Append(by, line), log.Commit(by), log.Close(by)); err != nil {
+		return fmt.Errorf("append: %w", err)
+	}
+	w.locked(func() { w.lines = append(w.lines, no) })
+	dir, err := m.Make(never, nil, name, nfsclient.Node{Kind: proto.Dir}, proto.SetAttr{})
+	if err != nil {
+		return fmt.Errorf("mkdir: %w", err)
+	}
+	f, a, err := m.Create(never, dir.FH, "first", proto.SetAttr{}, true, [8]byte(line))
+	if err != nil {
+		return fmt.Errorf("create: %w", err)
+	}
+	_, err = m.Link(never, a.FH, dir.FH, "second")
+	return errors.Join(err, m.Rename(never, dir.FH, "first", dir.FH, "third"), m.Remove(never, dir.FH, "second"), m.Remove(never, dir.FH, "third"),
+		f.Write(never, 0, line), f.Commit(never), f.Close(never), m.Remove(never, nil, name))
 }

@@ -167,3 +167,28 @@ func TestCrashAfterTheTableKeepsLocks(t *testing.T) {
 		r.lock(r.file(r.host("b").Client, "f"), syscall.EAGAIN)
 	})
 }
+
+// A host loses the volume while it is unmounted. A request that comes meanwhile gets an error, and does not spin.
+func TestRequestAfterTheVolumeWasLostInClose(t *testing.T) {
+	alone(t, func(r *rig, a *host) {
+		f := r.file(a.Client, "f")
+		a.cut()
+		must(t, f.Write(never, 0, []byte("data")))
+		var closing sync.WaitGroup
+		closing.Go(a.Close)
+		synctest.Wait()
+		x := mustExport(r)
+		x.mu.Lock()
+		x.endDelegation(x.delegation.Load(), true)
+		x.mu.Unlock()
+		a.mu.Lock()
+		a.before = func([]byte) { time.Sleep(time.Millisecond) }
+		a.mu.Unlock()
+		a.heal()
+		if err := f.Commit(never); err == nil {
+			t.Error("data that no server has was committed")
+		}
+		closing.Wait()
+		time.Sleep(time.Second) // for requests on their way
+	})
+}
