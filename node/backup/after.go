@@ -38,7 +38,7 @@ func (h *hold) after(ctx context.Context, first *model.Task, hooks *model.Backup
 	}
 	for end := time.Now().Add(afterTime); ctx.Err() == nil && time.Now().Before(end); {
 		snap := h.Store.Snapshot()
-		own, other, a := state.Tasks.Get(snap, first.ID), substitute(snap, first), state.Apps.Get(snap, first.App)
+		own, other := state.Tasks.Get(snap, first.ID), substitute(snap, first)
 		switch {
 		case runs(own):
 			if try(own) {
@@ -46,7 +46,7 @@ func (h *hold) after(ctx context.Context, first *model.Task, hooks *model.Backup
 			}
 		case !substituted && other != nil:
 			substituted = try(other)
-		case own != nil && own.Unreachable() || !substituted && a != nil && a.Instances > 0 && !specOf(snap, a).Once:
+		case own != nil && own.Unreachable() || !substituted && replaceable(snap, first):
 			_ = sleep.For(ctx, time.Second)
 		default:
 			return err
@@ -55,8 +55,20 @@ func (h *hold) after(ctx context.Context, first *model.Task, hooks *model.Backup
 	return err
 }
 
+// replaceable reports whether the app of a task still needs an instance with that task's volumes.
+func replaceable(snap *state.Snapshot, t *model.Task) bool {
+	a := state.Apps.Get(snap, t.App)
+	spec := specOf(snap, a)
+	return a != nil && a.Instances > 0 && !spec.Once && (!numbered(spec) || t.Instance < a.Instances)
+}
+
+// numbered reports whether each instance has volumes of its own.
+func numbered(spec *model.AppSpec) bool {
+	return slices.ContainsFunc(spec.Volumes, model.VolumeMount.PerInstance)
+}
+
 // substitute returns another instance that runs with the volumes of a task, or nil.
 func substitute(snap *state.Snapshot, of *model.Task) *model.Task {
-	numbered := slices.ContainsFunc(specOf(snap, state.Apps.Get(snap, of.App)).Volumes, model.VolumeMount.PerInstance)
-	return instance(snap, of.App, func(t *model.Task) bool { return runs(t) && t.ID != of.ID && (!numbered || t.Instance == of.Instance) })
+	own := numbered(specOf(snap, state.Apps.Get(snap, of.App)))
+	return instance(snap, of.App, func(t *model.Task) bool { return runs(t) && t.ID != of.ID && (!own || t.Instance == of.Instance) })
 }

@@ -103,6 +103,24 @@ func TestAfterOutlivesItsInstance(t *testing.T) {
 			c.after(2*time.Second, "thaw in db.2")
 			lacks(before, after)
 		},
+		"its number is not needed any more": func(c *frozen, _ *member, lacks func(...string)) {
+			numbered := model.AppSpec{ID: "/test/db", Instances: 2, Volumes: []model.VolumeMount{{Name: "db-{instance}", Path: "/data"}}, Backup: freezing}
+			c.after(2*time.Minute, "thaw in db.1")
+			lacks()
+			end(c)
+			c.Deploy(numbered)
+			c.Must(&command.CreateTasks{Tasks: []model.Task{{ID: "db.b", App: "/test/db", Release: 1, Instance: 1}}})
+			c.Run("db.b", "/test/db", "other")
+			lacks = c.byTask(&failing).backUp()
+			c.after(time.Second/2, "freeze in db.b")
+			numbered.Instances = 1
+			c.Deploy(numbered)
+			c.Observe("db.b", model.TaskKilled, nil)
+			began := time.Now()
+			if lacks(before, after); time.Since(began) > time.Minute {
+				c.t.Errorf("the backup has waited %s for an instance that cannot come", time.Since(began))
+			}
+		},
 		"the master is lost, and none comes": func(c *frozen, m *member, lacks func(...string)) {
 			defer c.byTask(&failing).lead()()
 			m.cut.Store(true)
