@@ -17,12 +17,12 @@ import (
 
 // hooked is an app with hooks.
 type hooked struct {
-	app     string
-	once    bool // it need not run
-	hooks   *model.BackupHooks
-	in      *model.Task // where they run; nil if no instance does
-	volumes []string    // that its instances have had during the backup
-	done    bool        // they were copied
+	app      string
+	optional bool               // it need not have an instance
+	in       *model.Task        // where they run; nil if no instance does
+	hooks    *model.BackupHooks // of that instance's release
+	volumes  []string           // that its instances have had during the backup
+	done     bool               // they were copied
 }
 
 // specOf returns that of an app's present release, an empty one if a is nil.
@@ -35,13 +35,22 @@ func specOf(snap *state.Snapshot, a *model.App) *model.AppSpec {
 	return &model.AppSpec{}
 }
 
+// hooksOf returns those of a task's release, which during a deployment may not be the app's present one; or nil.
+func hooksOf(snap *state.Snapshot, t *model.Task) *model.BackupHooks {
+	if release := state.Releases.Get(snap, model.ReleaseKey(t.App, t.Release)); release != nil {
+		return release.Spec.Backup
+	}
+	return specOf(snap, state.Apps.Get(snap, t.App)).Backup
+}
+
 // volumes copies all volumes: first those of apps with hooks, each time between their commands, then the others.
 func (w *writer) volumes(ctx context.Context, snap *state.Snapshot) error {
 	var apps []hooked // those that are done come last
 	for a := range state.Apps.All(snap) {
 		spec := specOf(snap, a)
-		if spec.Backup != nil && a.Instances > 0 {
-			apps = append(apps, hooked{app: a.ID, once: spec.Once, hooks: spec.Backup})
+		hasHooks := func(t *model.Task) bool { return runs(t) && hooksOf(snap, t) != nil }
+		if a.Instances > 0 && (spec.Backup != nil || instance(snap, a.ID, hasHooks) != nil) {
+			apps = append(apps, hooked{app: a.ID, optional: spec.Once || spec.Backup == nil})
 		}
 		w.reportOutside(a.ID, spec)
 	}
@@ -83,9 +92,11 @@ func (w *writer) reportOutside(app string, spec *model.AppSpec) {
 	}
 }
 
-// locate sets the instance, and adds volumes.
+// locate sets the instance and its hooks, and adds volumes.
 func (h *hooked) locate(snap *state.Snapshot) {
-	h.in = instance(snap, h.app, runs)
+	if h.in = instance(snap, h.app, runs); h.in != nil {
+		h.hooks = cmp.Or(hooksOf(snap, h.in), &model.BackupHooks{})
+	}
 	for t := range state.Tasks.By(snap, "app", h.app) {
 		if !runs(t) {
 			continue
@@ -160,7 +171,7 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 	}()
 	for _, h := range apps {
 		switch {
-		case h.in == nil && h.once:
+		case h.in == nil && h.optional:
 		case h.in == nil:
 			w.lack("before:"+h.app, errNoInstance)
 		case refused != nil:

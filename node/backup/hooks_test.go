@@ -231,3 +231,24 @@ func TestErrorOfAHookHasTheEndOfItsOutput(t *testing.T) {
 		t.Errorf("%d bytes: %.50s", len(got), got)
 	}
 }
+
+// While a release that will be rolled back is the present one, the instances of the previous one serve.
+func TestHooksAreThoseOfTheInstancesRelease(t *testing.T) {
+	for name, next := range map[string]*model.BackupHooks{"other ones": {Before: []string{"new freeze"}, After: []string{"new thaw"}}, "none": nil} {
+		t.Run(name, func(t *testing.T) {
+			withFrozenApp(t, func(c *frozen) {
+				c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Backup: next})
+				m := c.master("a")
+				m.backUp()()
+				c.after(0, "freeze by a", "thaw by a")
+
+				defer c.master("leader").lead()()
+				lacks := m.backUp()
+				c.after(30*time.Second, "freeze by a")
+				m.cut.Store(true)
+				c.after(time.Hour, "thaw by leader")
+				lacks("without:before:/test/db", "without:after:/test/db")
+			})
+		})
+	}
+}

@@ -158,7 +158,7 @@ func (s *Service) settle(ctx context.Context, snap *state.Snapshot) (released bo
 	var mu sync.Mutex
 	var frozen []string
 	for _, t := range tasksOf(snap, words) {
-		if hooks := specOf(snap, state.Apps.Get(snap, t.App)).Backup; hooks != nil && len(hooks.After) > 0 {
+		if hooks := hooksOf(snap, t); hooks != nil && len(hooks.After) > 0 {
 			all.Go(func() {
 				if err := h.after(ctx, t, hooks); err == nil {
 					s.Log.Warn("the master of a backup was lost, so this one has run the command after the copy", "app", t.App)

@@ -149,6 +149,8 @@ func TestBackupsFreezeInTurn(t *testing.T) {
 func TestBackupsDumpInTurn(t *testing.T) {
 	withFrozenApp(t, func(c *frozen) {
 		c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Backup: &model.BackupHooks{Before: []string{"dump"}}})
+		c.Observe("db.1", model.TaskKilled, nil)
+		c.Run("db.2", "/test/db", "agent")
 		a, b := c.master("a").backUp(), c.master("b").backUp()
 		c.after(30*time.Second, "dump by a")
 		a()
