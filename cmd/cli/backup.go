@@ -214,6 +214,9 @@ repository can be read.`,
 			if len(out.Empty) > 0 && len(out.Ran) > 0 {
 				p.Line("these apps had run once; if one has prepared such a volume, restart it: %s", strings.Join(out.Ran, ", "))
 			}
+			for _, app := range out.Frozen {
+				p.Line("%s gets what its backup.before has written; if that freezes it, run its backup.after yourself, with appliance exec", app)
+			}
 			printNotRestored(p, out.VIP, out.Tokens)
 			if len(out.Damaged) > 0 {
 				p.Line("these have damaged files, whose damaged parts cannot be read: %s", strings.Join(out.Damaged, ", "))

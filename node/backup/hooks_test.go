@@ -252,3 +252,24 @@ func TestHooksAreThoseOfTheInstancesRelease(t *testing.T) {
 		})
 	}
 }
+
+// A restore does not run the command after the copy, so an app may start in its maintenance mode.
+func TestRestoreNamesAppsThatMayBeFrozen(t *testing.T) {
+	at, lost := Place{Repository: t.TempDir(), Password: "correct horse"}, newMaster(t, "lost")
+	lost.Must(&command.RegisterNode{Node: model.Node{ID: "id-agent", Name: "agent", Role: model.RoleAgent, Addr: "10.0.0.9", Status: model.NodeReady, Level: command.Speaks}})
+	for name, hooks := range map[string]*model.BackupHooks{"wiki": freezing, "db": {Before: []string{"dump"}}, "web": nil} {
+		lost.volume(t, name, name)
+		lost.Deploy(model.AppSpec{ID: "/test/" + name, Instances: 1, Explicit: true, Volumes: []model.VolumeMount{{Name: name, Path: "/data"}}, Backup: hooks})
+		lost.Run(name+".1", "/test/"+name, "agent")
+	}
+	lost.Exec = func(context.Context, *model.Task, []string, io.Writer) (int, error) { return 0, nil }
+	lost.create(t, at, 0)
+	if out, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil || !slices.Equal(out.Frozen, []string{"/test/wiki"}) {
+		t.Errorf("all of it: %+v %v", out, err)
+	}
+	for volume, want := range map[string][]string{"wiki": {"/test/wiki"}, "db": nil} {
+		if out, err := lost.RestoreVolume(t.Context(), at, "", volume, quiet); err != nil || !slices.Equal(out.Frozen, want) {
+			t.Errorf("%s: %+v %v", volume, out, err)
+		}
+	}
+}

@@ -28,6 +28,7 @@ type Restored struct {
 	Volumes []string `json:"volumes,omitempty"`
 	Empty   []string `json:"empty,omitempty"`  // volumes that the backup does not have
 	Ran     []string `json:"ran,omitempty"`    // apps that run once, and do not run again
+	Frozen  []string `json:"frozen,omitempty"` // apps whose command after the copy had not run when their volumes were copied
 	VIP     string   `json:"vip,omitempty"`    // that the other cluster had, and this one does not have
 	Tokens  int      `json:"tokens,omitempty"` // for the API; they name the CA of the other cluster
 }
@@ -193,6 +194,7 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 		return err
 	}
 	out.Apps, out.Tokens, out.VIP = state.Apps.Count(then), state.APITokens.Count(then), command.OtherVIP(r.Store.Snapshot(), then)
+	out.Frozen = frozenIn(then, out.Volumes)
 	// Parts that were here for more than an hour before the state named them may be gone.
 	if err := errors.Join(r.images(ctx), r.Keys.ResealAll(ctx)); err != nil {
 		return model.Errorf(model.CodeUnavailable, "the cluster was restored, but not completely").Because("%v", err).Try("see what is missing: appliance doctor")
@@ -236,7 +238,7 @@ func (r *reader) volume(ctx context.Context, name string, out *Restored) error {
 	r.report("restoring volume " + name)
 	out.Damaged = slices.DeleteFunc(out.Damaged, func(part string) bool { return part != volumeDir+name })
 	made, err := r.Volumes.Import(ctx, like, out.Time, r.repo.Read(ctx, f))
-	out.Volumes = []string{made}
+	out.Volumes, out.Frozen = []string{made}, frozenIn(then.Snapshot(), []string{name})
 	return err
 }
 
@@ -323,6 +325,18 @@ func withoutData(then *state.Snapshot, out *Restored) (again []string) {
 		}
 	}
 	return again
+}
+
+// frozenIn returns the apps that write to one of these volumes, and have commands for both before and after its copy.
+func frozenIn(then *state.Snapshot, volumes []string) (apps []string) {
+	writes := func(c model.Claim) bool { return !c.ReadOnly && slices.Contains(volumes, c.Volume) }
+	for t := range state.Tasks.All(then) {
+		if h := hooksOf(then, t); runs(t) && h != nil && len(h.Before) > 0 && len(h.After) > 0 && slices.ContainsFunc(command.Claims(then, t), writes) {
+			apps = append(apps, t.App)
+		}
+	}
+	slices.Sort(apps)
+	return slices.Compact(apps)
 }
 
 // commit replaces the state, and adds the volumes in the same entry: else apps would start with
