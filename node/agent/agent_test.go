@@ -575,6 +575,32 @@ func TestInstancesThatAreAllUnhealthyAreNotEnded(t *testing.T) {
 	b.until("web.1 ready again", func() bool { return b.task("web.1").Ready(true) })
 }
 
+func TestFrozenInstanceIsNotEnded(t *testing.T) {
+	b := newBench(t)
+	b.start()
+	b.app(model.AppSpec{Image: "web:1", Ports: []model.Port{{ContainerPort: 80}}, Checks: []model.Check{{
+		Type: "tcp", Failures: 1, KillAfter: 2, Interval: model.Duration(5 * time.Millisecond)}}})
+	backup := &command.TakeLease{Name: model.HookLease, Holder: "word web.1", At: time.Now(), TTL: time.Millisecond}
+	b.do(backup)
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	b.place("web.1", ln.Addr().(*net.TCPAddr).Port)
+	b.until("web.1 ready", func() bool { return b.task("web.1").Ready(true) })
+	ln.Close()
+	b.until("web.1 unhealthy", func() bool {
+		h := b.task("web.1").Status.Healthy
+		return h != nil && !*h
+	})
+	time.Sleep(200 * time.Millisecond) // time for many failures
+	if got := b.task("web.1").Status.State; got != model.TaskRunning {
+		t.Errorf("web.1 is %s", got)
+	}
+	b.do(&command.ReleaseLease{Name: backup.Name, Holder: backup.Holder})
+	b.until("web.1 ended", func() bool { return !b.task("web.1").Live() })
+}
+
 // A restarted agent begins with an old state, whose tasks may have ended long
 // ago.
 func TestRestartedAgentStartsNothingBeforeTheStateIsCurrent(t *testing.T) {

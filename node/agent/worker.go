@@ -308,15 +308,16 @@ func (w *worker) supervise(ctx context.Context) (runtime.Exit, error) {
 // while the cluster does not know its health, since nothing would replace it;
 // nor while all other instances of the app are unhealthy too, since then the
 // cause is likely outside, such as a volume or a database that is away: the
-// instances recover when it is back.
+// instances recover when it is back; nor while a backup may have frozen it.
 func (w *worker) replaceable() bool {
 	w.saving <- struct{}{} // wait until a changed status was passed to the reporter
 	<-w.saving
-	if !w.a.report.committed(w.task.ID) {
+	snap := w.a.cfg.Store.Snapshot()
+	if !w.a.report.committed(w.task.ID) || state.Leases.Get(snap, model.HookLease).Freezes(w.task.ID) {
 		return false
 	}
 	others, ready := 0, 0
-	for t := range state.Tasks.By(w.a.cfg.Store.Snapshot(), "app", w.task.App) {
+	for t := range state.Tasks.By(snap, "app", w.task.App) {
 		if t.ID == w.task.ID || t.Status.State != model.TaskRunning || t.Stop {
 			continue
 		}

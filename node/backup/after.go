@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"appliance/raft/model"
@@ -12,7 +13,19 @@ import (
 
 // stillFrozen is the advice for an app in which the command after the copy has failed.
 func stillFrozen(app string) string {
-	return app + " may still be frozen: when it has an instance, run its backup.after yourself, with appliance exec"
+	text := app + " may still be frozen: when it has an instance, run its backup.after yourself, with appliance exec"
+	if strings.Contains(app, "#") {
+		text += "; appliance ps --json has the instance number of each task"
+	}
+	return text
+}
+
+// frozenName is the name of a task's app, with its instance number if no other instance has its volumes.
+func frozenName(snap *state.Snapshot, t *model.Task) string {
+	if numbered(specOf(snap, state.Apps.Get(snap, t.App))) {
+		return instanceName(t.App, t.Instance)
+	}
+	return t.App
 }
 
 // afterTime is how long the command after the copy waits for an instance, and is repeated.

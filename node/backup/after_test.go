@@ -117,7 +117,7 @@ func TestAfterOutlivesItsInstance(t *testing.T) {
 			c.Deploy(numbered)
 			c.Observe("db.b", model.TaskKilled, nil)
 			began := time.Now()
-			if lacks(before, after); time.Since(began) > time.Minute {
+			if lacks(before+"#0", before+"#1", after+"#1"); time.Since(began) > time.Minute {
 				c.t.Errorf("the backup has waited %s for an instance that cannot come", time.Since(began))
 			}
 		},

@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -15,14 +17,53 @@ import (
 	"appliance/raft/state"
 )
 
-// hooked is an app with hooks.
+// hooked is an app with hooks, or one of its instances if each has a volume to be copied.
 type hooked struct {
 	app      string
+	number   int                // of that instance; anyInstance for the app
 	optional bool               // it need not have an instance
 	in       *model.Task        // where they run; nil if no instance does
 	hooks    *model.BackupHooks // of that instance's release
 	volumes  []string           // that its instances have had during the backup
 	done     bool               // they were copied
+}
+
+const anyInstance = -1
+
+// name is APP, or APP#NUMBER.
+func (h hooked) name() string {
+	if h.number == anyInstance {
+		return h.app
+	}
+	return instanceName(h.app, h.number)
+}
+
+func instanceName(app string, number int) string { return app + "#" + strconv.Itoa(number) }
+
+// hookedOf returns the places in which the hooks of an app run.
+func hookedOf(snap *state.Snapshot, a *model.App) (all []hooked) {
+	spec := specOf(snap, a)
+	hasHooks := func(t *model.Task) bool { return runs(t) && hooksOf(snap, t) != nil }
+	if a.Instances == 0 || spec.Backup == nil && instance(snap, a.ID, hasHooks) == nil {
+		return nil
+	}
+	h := hooked{app: a.ID, number: anyInstance, optional: spec.Once || spec.Backup == nil}
+	if !slices.ContainsFunc(spec.Volumes, func(m model.VolumeMount) bool { return m.PerInstance() && !m.Local }) {
+		return []hooked{h}
+	}
+	numbers := map[int]bool{} // there may be gaps
+	for t := range state.Tasks.By(snap, "app", a.ID) {
+		if t.Live() && !t.Stop {
+			numbers[t.Instance] = true
+		}
+	}
+	for n := 0; len(numbers) < a.Instances; n++ { // those of the next tasks
+		numbers[n] = true
+	}
+	for _, h.number = range slices.Sorted(maps.Keys(numbers)) {
+		all = append(all, h)
+	}
+	return all
 }
 
 // specOf returns that of an app's present release, an empty one if a is nil.
@@ -47,12 +88,8 @@ func hooksOf(snap *state.Snapshot, t *model.Task) *model.BackupHooks {
 func (w *writer) volumes(ctx context.Context, snap *state.Snapshot) error {
 	var apps []hooked // those that are done come last
 	for a := range state.Apps.All(snap) {
-		spec := specOf(snap, a)
-		hasHooks := func(t *model.Task) bool { return runs(t) && hooksOf(snap, t) != nil }
-		if a.Instances > 0 && (spec.Backup != nil || instance(snap, a.ID, hasHooks) != nil) {
-			apps = append(apps, hooked{app: a.ID, optional: spec.Once || spec.Backup == nil})
-		}
-		w.reportOutside(a.ID, spec)
+		apps = append(apps, hookedOf(snap, a)...)
+		w.reportOutside(a.ID, specOf(snap, a))
 	}
 	var copied []string
 	for len(apps) > 0 && !apps[0].done {
@@ -94,11 +131,12 @@ func (w *writer) reportOutside(app string, spec *model.AppSpec) {
 
 // locate sets the instance and its hooks, and adds volumes.
 func (h *hooked) locate(snap *state.Snapshot) {
-	if h.in = instance(snap, h.app, runs); h.in != nil {
+	fits := func(t *model.Task) bool { return runs(t) && (h.number == anyInstance || t.Instance == h.number) }
+	if h.in = instance(snap, h.app, fits); h.in != nil {
 		h.hooks = cmp.Or(hooksOf(snap, h.in), &model.BackupHooks{})
 	}
 	for t := range state.Tasks.By(snap, "app", h.app) {
-		if !runs(t) {
+		if !fits(t) {
 			continue
 		}
 		for _, claim := range command.Claims(snap, t) {
@@ -163,7 +201,7 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 		for _, h := range prepared {
 			if len(h.hooks.After) > 0 {
 				all.Go(func() {
-					w.hook("after", h.app, func() error { return held.after(context.WithoutCancel(ctx), h.in, h.hooks) })
+					w.hook("after", h.name(), func() error { return held.after(context.WithoutCancel(ctx), h.in, h.hooks) })
 				})
 			}
 		}
@@ -173,13 +211,13 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 		switch {
 		case h.in == nil && h.optional:
 		case h.in == nil:
-			w.lack("before:"+h.app, errNoInstance)
+			w.lack("before:"+h.name(), errNoInstance)
 		case refused != nil:
-			w.lack("before:"+h.app, refused)
+			w.lack("before:"+h.name(), refused)
 		default:
 			prepared = append(prepared, h)
 			if len(h.hooks.Before) > 0 {
-				w.hook("before", h.app, func() error { return w.run(ctx, h.in, h.hooks.Before, h.hooks.Limit()) })
+				w.hook("before", h.name(), func() error { return w.run(ctx, h.in, h.hooks.Before, h.hooks.Limit()) })
 			}
 		}
 	}
@@ -192,9 +230,9 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 	}
 	for _, h := range prepared {
 		if err := held.kept(); err != nil {
-			w.lack("before:"+h.app, err)
+			w.lack("before:"+h.name(), err)
 		} else if len(h.hooks.Before) > 0 && len(h.hooks.After) > 0 && !stays(state.Tasks.Get(w.Store.Snapshot(), h.in.ID)) {
-			w.lack("before:"+h.app, errors.New("its instance was stopped or lost during the copy, so the app may not have stayed frozen"))
+			w.lack("before:"+h.name(), errors.New("its instance was stopped or lost during the copy, so the app may not have stayed frozen"))
 		}
 	}
 	return nil

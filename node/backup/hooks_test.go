@@ -113,6 +113,42 @@ func TestAppsThatShareAVolumeAreAllPrepared(t *testing.T) {
 	}
 }
 
+func TestEachInstanceWithAVolumeIsPrepared(t *testing.T) {
+	own, local, all := model.VolumeMount{Name: "db-{instance}", Path: "/own"}, model.VolumeMount{Name: "disk-{instance}", Path: "/disk", Local: true},
+		model.VolumeMount{Name: "all", Path: "/all", Shared: true}
+	for name, c := range map[string]struct {
+		volumes      []model.VolumeMount
+		did, missing string
+	}{
+		"own ones":       {[]model.VolumeMount{own}, "+0 copy db-0 - +5 copy db-5 - copy all", "before:/test/db#1"},
+		"and a shared":   {[]model.VolumeMount{own, all}, "+0 +5 copy all copy db-0 copy db-5 - -", "before:/test/db#1"},
+		"a shared alone": {[]model.VolumeMount{local, all}, "+0 copy all - copy db-0 copy db-5", ""},
+	} {
+		m := newMaster(t, "m")
+		for _, name := range []string{"all", "db-0", "db-5"} {
+			m.volume(t, name, name)
+		}
+		m.Must(&command.RegisterNode{Node: model.Node{ID: "id-agent", Name: "agent", Role: model.RoleAgent, Addr: "10.0.0.9", Status: model.NodeReady, Level: command.Speaks}})
+		m.Deploy(model.AppSpec{ID: "/test/db", Instances: 3, Explicit: true, Volumes: c.volumes, Backup: freezing})
+		m.Run("db.0", "/test/db", "agent")
+		m.Must(&command.CreateTasks{Tasks: []model.Task{{ID: "db.5", App: "/test/db", Release: 1, Instance: 5}}})
+		m.Run("db.5", "/test/db", "agent")
+		var did []string
+		var mu sync.Mutex
+		m.Volumes = copier{m.Volumes, &did}
+		m.Exec = func(_ context.Context, in *model.Task, args []string, _ io.Writer) (int, error) {
+			mu.Lock()
+			defer mu.Unlock()
+			did = append(did, map[string]string{"freeze": fmt.Sprint("+", in.Instance), "thaw": "-"}[args[0]])
+			return 0, nil
+		}
+		b, err := m.Create(t.Context(), Place{Repository: t.TempDir(), Password: "correct horse"}, 0, quiet)
+		if err != nil || strings.Join(did, " ") != c.did || strings.Join(b.Missing, " ") != c.missing {
+			t.Errorf("%s: %q without %q, want %q without %q; %v", name, did, b.Missing, c.did, c.missing, err)
+		}
+	}
+}
+
 // The second copy of a volume replaces the first one, so it must have what the first app prepares, too.
 func TestAppThatStartsDuringABackup(t *testing.T) {
 	for _, firstStops := range []bool{false, true} {

@@ -15,17 +15,14 @@ import (
 	"appliance/raft/state"
 )
 
-// A backup holds hookLease from its commands before a copy to those after it. The holder is a random word, and the tasks
-// in which they run (wordsFor). So the cluster knows them if the master is lost, and no other backup lets an app go on that
-// this one has frozen, or replaces its dump.
-const (
-	hookLease    = "backup-hooks"
-	hookLeaseTTL = 15 * time.Second
-)
+// hookLeaseTTL is that of model.HookLease. Its holder is a random word, and the tasks in which the commands run (wordsFor). So
+// the cluster knows them if the master is lost, and no other backup lets an app go on that this one has frozen, or replaces
+// its dump.
+const hookLeaseTTL = 15 * time.Second
 
 // wordsFor returns the words for a task: its id, and APP#INSTANCE, since the state may have forgotten it when they are read.
 // Older releases write only the first, and take the second for an unknown task.
-func wordsFor(t *model.Task) []string { return []string{t.ID, t.App + "#" + strconv.Itoa(t.Instance)} }
+func wordsFor(t *model.Task) []string { return []string{t.ID, instanceName(t.App, t.Instance)} }
 
 // tasksOf returns the tasks for words of wordsFor. Those that the state has forgotten have only ID, App and Instance.
 func tasksOf(snap *state.Snapshot, words []string) (tasks []*model.Task) {
@@ -42,7 +39,7 @@ func tasksOf(snap *state.Snapshot, words []string) (tasks []*model.Task) {
 	return tasks
 }
 
-// hold is hookLease while it is extended.
+// hold is model.HookLease while it is extended.
 type hold struct {
 	*Service
 	holder string
@@ -53,7 +50,7 @@ type hold struct {
 	until time.Time // nobody else has had the lease before this time
 }
 
-// hold takes hookLease for some tasks. The caller must call release or stop.
+// hold takes model.HookLease for some tasks. The caller must call release or stop.
 func (s *Service) hold(ctx context.Context, tasks []string) (*hold, error) {
 	h := &hold{Service: s, holder: rand.Text() + " " + strings.Join(tasks, " ")}
 	if err := h.take(ctx); err != nil {
@@ -74,7 +71,7 @@ func (h *hold) take(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, recordTime)
 	defer cancel()
 	now := time.Now()
-	take := &command.TakeLease{Name: hookLease, Holder: h.holder, At: now.UTC(), TTL: hookLeaseTTL}
+	take := &command.TakeLease{Name: model.HookLease, Holder: h.holder, At: now.UTC(), TTL: hookLeaseTTL}
 	res, err := command.Do(ctx, h.Proposer, take)
 	if err != nil {
 		return err
@@ -108,7 +105,7 @@ func (h *hold) release(ctx context.Context) {
 	h.stop()
 	ctx, cancel := context.WithTimeout(ctx, recordTime)
 	defer cancel()
-	if _, err := command.Do(ctx, h.Proposer, &command.ReleaseLease{Name: hookLease, Holder: h.holder}); err != nil {
+	if _, err := command.Do(ctx, h.Proposer, &command.ReleaseLease{Name: model.HookLease, Holder: h.holder}); err != nil {
 		h.Log.Warn("the cluster does not know that the commands after a backup have run, and will repeat them", "err", err)
 	}
 }
@@ -139,9 +136,9 @@ func (s *Service) Lead(ctx context.Context) {
 	}
 }
 
-// settle reports whether hookLease is released. If it has expired instead, settle does what its holder has left undone.
+// settle reports whether model.HookLease is released. If it has expired instead, settle does what its holder has left undone.
 func (s *Service) settle(ctx context.Context, snap *state.Snapshot) (released bool) {
-	lease := state.Leases.Get(snap, hookLease)
+	lease := state.Leases.Get(snap, model.HookLease)
 	if lease == nil || lease.Expires.IsZero() {
 		return true
 	}
@@ -166,7 +163,7 @@ func (s *Service) settle(ctx context.Context, snap *state.Snapshot) (released bo
 					s.Log.Warn("the master of a backup was lost, and the command after the copy has failed on this one", "app", t.App, "err", err)
 					mu.Lock()
 					defer mu.Unlock()
-					frozen = append(frozen, t.App)
+					frozen = append(frozen, frozenName(snap, t))
 				}
 			})
 		}

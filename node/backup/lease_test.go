@@ -114,7 +114,7 @@ func TestAppGoesOnWhenTheMasterOfABackupIsLost(t *testing.T) {
 		c.after(hookLeaseTTL+2*time.Second, "thaw by next")
 		lacks("without:before:/test/db", "without:after:/test/db")
 		c.after(time.Hour)
-		if l := state.Leases.Get(c.Store.Snapshot(), hookLease); !l.Expires.IsZero() {
+		if l := state.Leases.Get(c.Store.Snapshot(), model.HookLease); !l.Expires.IsZero() {
 			t.Errorf("the lease is still held: %+v", l)
 		}
 	})

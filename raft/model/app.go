@@ -122,7 +122,7 @@ type Unreachable struct {
 // BackupHooks are commands that run in one running instance when a backup copies the app's volumes: before could
 // write a dump into a volume, or stop writes until after.
 type BackupHooks struct {
-	Before  []string `json:"before,omitempty"`  // runs in one instance before the volumes are copied; if it fails, they are copied anyway, and the backup counts as incomplete
+	Before  []string `json:"before,omitempty"`  // runs in one instance before the volumes are copied, in each if they have their own; if it fails, they are copied anyway, and the backup counts as incomplete
 	After   []string `json:"after,omitempty"`   // runs afterwards in the same instance or its replacement, also after a failure
 	Timeout Duration `json:"timeout,omitempty"` // time limit for each; default 10m
 }

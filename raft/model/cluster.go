@@ -1,6 +1,10 @@
 package model
 
-import "time"
+import (
+	"slices"
+	"strings"
+	"time"
+)
 
 // Cluster has the identity and the settings of the cluster; there is one row,
 // created by init.
@@ -234,6 +238,16 @@ type Lease struct {
 	Holder  string    `json:"holder"` // node id
 	Epoch   uint64    `json:"epoch"`  // grows with every change of holder
 	Expires time.Time `json:"expires"`
+}
+
+// HookLease is held by a backup from its commands before a copy to those after it. Its holder is a list of words, among them
+// the ids of the tasks in which they run.
+const HookLease = "backup-hooks"
+
+// Freezes reports whether a task may be frozen by the holder of HookLease, which may be nil. That lasts beyond its expiry,
+// until somebody has run the command after the copy and released it.
+func (l *Lease) Freezes(task string) bool {
+	return l != nil && !l.Expires.IsZero() && slices.Contains(strings.Fields(l.Holder), task)
 }
 
 // SilentNode is the error for a user's command that could not reach the node with that name.
