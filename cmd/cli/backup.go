@@ -206,7 +206,7 @@ repository can be read.`,
 			} else {
 				made := strings.Join(out.Volumes, " ")
 				p.Line("volume %s has what %s had during the backup that began at %s", made, *volume, from)
-				p.Line("to put it back, stop the apps that use it, then: appliance volumes restore %s %s", *volume, made)
+				p.Line("to put it back, scale the apps that use it to 0, then: appliance volumes restore %s %s", *volume, made)
 			}
 			if len(out.Empty) > 0 {
 				p.Line("the backup does not have these volumes, they begin empty: %s", strings.Join(out.Empty, ", "))

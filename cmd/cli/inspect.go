@@ -285,7 +285,7 @@ func (a *app) imagesCmd() *cobra.Command {
 }
 
 func (a *app) volumesCmd() *cobra.Command {
-	cmd := get(a, "volumes", "List the shared volumes", at("/volumes"), func(p *ui.Printer, list []api.VolumeView) {
+	cmd := get(a, "volumes", "List the volumes", at("/volumes"), func(p *ui.Printer, list []api.VolumeView) {
 		p.Row("VOLUME", "SERVED BY", "IN SYNC", "USED", "LIMIT", "STATE")
 		for _, v := range list {
 			used, limit := "-", "-"

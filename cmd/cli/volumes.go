@@ -32,8 +32,8 @@ func (a *app) volumesCreateCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "create NAME", Short: "Create an empty volume before an app needs it", Args: cobra.ExactArgs(1),
 		Long: `Create an empty volume before an app needs it. That is only necessary for settings:
-volumes that an app file names are created by themselves, without a limit, and
-everybody in the container can write to them.`,
+volumes that an app file names are created by themselves, with no limit but its
+"size", and everybody in the container can write to them.`,
 		Example: "  appliance volumes create uploads --size 10G\n  appliance volumes create pgdata --owner 999:999 --mode 0700",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			in.Name = args[0]
@@ -126,8 +126,8 @@ func (a *app) volumesRestoreCmd() *cobra.Command {
 	return &cobra.Command{
 		Use: "restore NAME SNAPSHOT", Short: "Replace the data of a volume with that of a snapshot", Args: cobra.ExactArgs(2),
 		Long: `Replace the data of a volume with that of a snapshot, or of any other volume. The
-present data is deleted; the limit and the environment stay. Stop the apps that use the
-volume first. The snapshot stays, too.`,
+present data is deleted; the limit and the environment stay. Scale the apps that use the
+volume to 0 first. The snapshot stays, too.`,
 		Example: "  appliance scale notejam 0 --env test\n  appliance volumes restore notejam-test notejam-test.20261224-071500",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.cloneVolume(cmd, api.CloneVolume{From: args[1], To: args[0], Replace: true}, "%[2]s has the data of %[1]s")

@@ -62,7 +62,7 @@ func checkQuotas(s *Sample, _ Previous) []Finding {
 			fix = "move some to another volume: no size allows more files"
 		}
 		out = append(out, Finding{Code: VolumeFull, Severity: Warning, Subject: q.Name, What: "volume " + q.Name + " is " + state + ": " + figures,
-			Why: `at the limit for its size or for its number of files, apps get "no space left on device"`, Fix: "delete files, or " + fix})
+			Why: `at the limit for its size or for its number of files, apps get "no space left on device"; hard links, long symbolic links and extended attributes count as files`, Fix: "delete files, or " + fix})
 	}
 	return out
 }

@@ -210,7 +210,7 @@ func CheckUnmounted(s *state.Snapshot, volume string) *model.Error {
 	}
 	err := model.Errorf(model.CodeConflict, "volume %s is in use", volume)
 	if i := slices.IndexFunc(tasks, func(t *model.Task) bool { return !Leaving(s, t) }); i >= 0 {
-		return err.Because("task %s mounts it", tasks[i].ID).Try("stop the app first")
+		return err.Because("task %s mounts it", tasks[i].ID).Try("stop the app first; to keep its releases: appliance scale %s 0", tasks[i].App)
 	}
 	return err.Because("task %s mounts it, and is still stopping", tasks[0].ID).Try("try again when it has ended")
 }

@@ -88,7 +88,7 @@ type VolumeMount struct {
 	// Local is for programs that replicate their data themselves. It counts when the volume is created.
 	Local bool `json:"local,omitempty" level:"4"` // on the disk of the node that runs the first instance: as fast as that disk, without copies. Instances that mount it run only there
 	// Size gives a local volume a file system of its own. A volume that was created without cannot get one.
-	Size int `json:"size,omitempty" level:"8"` // its limit in MiB; a later release can raise it, but not lower it. A local volume takes that on the disk at once. 0: no limit is set
+	Size int `json:"size,omitempty" level:"8"` // its limit in MiB, at least 16; a later release can raise it, but not lower it. A local volume takes that on the disk at once. 0: no limit is set
 }
 
 // Check is a health check of a task, run by its agent.
