@@ -105,6 +105,11 @@ func (f *File) lock(by Caller, owner string, r lockrange.Range) error {
 	if err != nil {
 		return err
 	}
+	if f.downgrades(owner, r) { // see unlockRange
+		if err := f.commit(by); err != nil {
+			return err
+		}
+	}
 	err = f.c.doOpen(by, f, s, request{func(o *ops) {
 		f.noteDowngrade(owner, r)
 		s.encodeLock(o, f.c.clientID, owner, r, false)
@@ -118,6 +123,16 @@ func (f *File) lock(by Caller, owner string, r lockrange.Range) error {
 		f.mu.Unlock()
 	}
 	return err
+}
+
+// downgrades reports whether a lock would let others read what its owner has locked for writing.
+func (f *File) downgrades(owner string, r lockrange.Range) (yes bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l := f.locks[owner]; l != nil && !r.Write {
+		_, yes = l.set.Conflict(r)
+	}
+	return yes
 }
 
 // noteDowngrade records a read lock that cannot be denied before it is sent. Others may have one, too, before the reply is

@@ -177,14 +177,18 @@ func TestGraceDoesNotWaitForAClosedClient(t *testing.T) {
 	})
 }
 
+var readLock = lockrange.Range{End: 9}
+
+// releases are the ways in which the owner of a write lock lets others have readLock.
+var releases = map[string]func(*nfsclient.File) error{
+	"unlock":    func(f *nfsclient.File) error { return f.Unlock(holder, "o", whole) },
+	"close":     func(f *nfsclient.File) error { return f.Close(never) },
+	"downgrade": func(f *nfsclient.File) error { return f.Lock(holder, "o", readLock) },
+}
+
 // The reply to a request that gives up a lock is lost, and the server crashes when another host has the range.
 func TestReleasedLockIsNotReclaimed(t *testing.T) {
-	shared := lockrange.Range{Start: 10, End: 19}
-	for name, release := range map[string]func(*nfsclient.File) error{
-		"unlock":    func(f *nfsclient.File) error { return f.Unlock(holder, "o", whole) },
-		"close":     func(f *nfsclient.File) error { return f.Close(never) },
-		"downgrade": func(f *nfsclient.File) error { return f.Lock(holder, "o", shared) },
-	} {
+	for name, release := range releases {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := newTimelessRig(t)
@@ -192,7 +196,7 @@ func TestReleasedLockIsNotReclaimed(t *testing.T) {
 				f, next := r.file(a.Client, "f"), r.file(b.Client, "f")
 				r.lock(f, nil)
 				released := a.withoutReply(func() error { return release(f) })
-				must(t, next.Lock(never, "o", shared))
+				must(t, next.Lock(never, "o", readLock))
 				a.mu.Lock()
 				a.before = func([]byte) { time.Sleep(300 * time.Millisecond) } // it has not repeated its request when b returns
 				a.mu.Unlock()
@@ -205,6 +209,30 @@ func TestReleasedLockIsNotReclaimed(t *testing.T) {
 				b.heal()
 				must(t, next.Write(holder, 0, []byte("x")))
 				must(t, <-released)
+			})
+		})
+	}
+}
+
+// The next holder of a lock reads the same before and after a crash, also if the writer returns late.
+func TestDataIsCommittedBeforeALockIsGivenUp(t *testing.T) {
+	for name, release := range releases {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newTimelessRig(t)
+				a := r.host("a")
+				f, next := r.file(a.Client, "f"), r.file(r.host("b").Client, "f")
+				r.lock(f, nil)
+				must(t, errors.Join(f.Write(holder, 0, []byte("old")), f.Commit(holder), f.Write(holder, 0, []byte("new")), release(f)))
+				must(t, next.Lock(never, "o", readLock))
+				a.cut()
+				r.crash()
+				time.AfterFunc(2*time.Second, a.heal)
+				got := make([]byte, 3)
+				if _, err := next.Read(holder, 0, got); err != nil || string(got) != "new" {
+					t.Errorf("%q, %v", got, err)
+				}
+				time.Sleep(3 * time.Second)
 			})
 		})
 	}
