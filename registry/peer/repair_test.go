@@ -3,11 +3,13 @@ package peer
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 
+	"appliance/registry/blob"
 	"appliance/registry/ref"
 )
 
@@ -111,5 +113,19 @@ func TestLostBlobIsNoFaultOfAMaster(t *testing.T) {
 	s.Wanted = wants(lost, kept)
 	if _, missing, err := s.repair(t.Context(), s.Wanted()); missing != 2 || err == nil || s.CheckAvailable(t.Context()) == nil {
 		t.Error(missing, err, s.CheckAvailable(t.Context()))
+	}
+}
+
+func TestBlobThatWasPushedAgainIsNotLost(t *testing.T) {
+	c := newCluster(t, 2)
+	body, d := random(100)
+	c.restart(c.masters[0], blob.Options{Reserve: func(blob.Space) int64 { return 1 << 62 }})
+	s := c.masters[0].service
+	if s.repair(t.Context(), wants(d)()); !s.Lost()[d] {
+		t.Error("it is not lost at first")
+	}
+	c.masters[1].store.Put(d, bytes.NewReader(body))
+	if _, _, err := s.repair(t.Context(), wants(d)()); s.Lost()[d] || !errors.Is(err, blob.ErrNoSpace) {
+		t.Error(s.Lost(), err)
 	}
 }
