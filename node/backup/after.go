@@ -22,7 +22,7 @@ func stillFrozen(app string) string {
 
 // frozenName is the name of a task's app, with its instance number if no other instance has its volumes.
 func frozenName(snap *state.Snapshot, t *model.Task) string {
-	if numbered(specOf(snap, state.Apps.Get(snap, t.App))) {
+	if numbered(snap, t) {
 		return instanceName(t.App, t.Instance)
 	}
 	return t.App
@@ -33,7 +33,7 @@ const afterTime = 10 * time.Minute
 
 // after runs the command after the copy in the task that had the one before it, again until its node answers. If that task
 // has ended or its node is down, it runs in a substitute: the app may have stored in a volume that it is frozen. A task on a
-// node that is down may return, so it gets the command, too. Of first, only ID, App and Instance are used.
+// node that is down may return, so it gets the command, too. Of first, only ID, App, Release and Instance are used.
 func (h *hold) after(ctx context.Context, first *model.Task, hooks *model.BackupHooks) error {
 	err, substituted := errNoInstance, false
 	// try reports whether its result stands. A failure does not if the instance is out of reach, ends, or is still starting.
@@ -71,17 +71,16 @@ func (h *hold) after(ctx context.Context, first *model.Task, hooks *model.Backup
 // replaceable reports whether the app of a task still needs an instance with that task's volumes.
 func replaceable(snap *state.Snapshot, t *model.Task) bool {
 	a := state.Apps.Get(snap, t.App)
-	spec := specOf(snap, a)
-	return a != nil && a.Instances > 0 && !spec.Once && (!numbered(spec) || t.Instance < a.Instances)
+	return a != nil && a.Instances > 0 && !specOf(snap, a).Once && (!numbered(snap, t) || t.Instance < a.Instances)
 }
 
-// numbered reports whether each instance has volumes of its own.
-func numbered(spec *model.AppSpec) bool {
-	return slices.ContainsFunc(spec.Volumes, model.VolumeMount.PerInstance)
+// numbered reports whether instances have volumes of their own, in a task's release or in the present one.
+func numbered(snap *state.Snapshot, t *model.Task) bool {
+	return slices.ContainsFunc(slices.Concat(specOfTask(snap, t).Volumes, specOf(snap, state.Apps.Get(snap, t.App)).Volumes), model.VolumeMount.PerInstance)
 }
 
 // substitute returns another instance that runs with the volumes of a task, or nil.
 func substitute(snap *state.Snapshot, of *model.Task) *model.Task {
-	own := numbered(specOf(snap, state.Apps.Get(snap, of.App)))
+	own := numbered(snap, of)
 	return instance(snap, of.App, func(t *model.Task) bool { return runs(t) && t.ID != of.ID && (!own || t.Instance == of.Instance) })
 }

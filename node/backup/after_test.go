@@ -121,6 +121,15 @@ func TestAfterOutlivesItsInstance(t *testing.T) {
 				c.t.Errorf("the backup has waited %s for an instance that cannot come", time.Since(began))
 			}
 		},
+		"the master is lost, and the next release has no hooks": func(c *frozen, m *member, lacks func(...string)) {
+			defer c.byTask(&failing).lead()()
+			m.cut.Store(true)
+			c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1})
+			end(c)
+			c.Run("db.2", "/test/db", "other")
+			c.after(time.Minute, "thaw in db.2")
+			lacks(before, after)
+		},
 		"the master is lost, and none comes": func(c *frozen, m *member, lacks func(...string)) {
 			defer c.byTask(&failing).lead()()
 			m.cut.Store(true)

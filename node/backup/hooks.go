@@ -48,7 +48,7 @@ func hookedOf(snap *state.Snapshot, a *model.App) (all []hooked) {
 		return nil
 	}
 	h := hooked{app: a.ID, number: anyInstance, optional: spec.Once || spec.Backup == nil}
-	if !slices.ContainsFunc(spec.Volumes, func(m model.VolumeMount) bool { return m.PerInstance() && !m.Local }) {
+	if !sharded(spec) && instance(snap, a.ID, func(t *model.Task) bool { return runs(t) && sharded(specOfTask(snap, t)) }) == nil {
 		return []hooked{h}
 	}
 	numbers := map[int]bool{} // there may be gaps
@@ -76,12 +76,22 @@ func specOf(snap *state.Snapshot, a *model.App) *model.AppSpec {
 	return &model.AppSpec{}
 }
 
-// hooksOf returns those of a task's release, which during a deployment may not be the app's present one; or nil.
-func hooksOf(snap *state.Snapshot, t *model.Task) *model.BackupHooks {
+// specOfTask returns that of a task's release, which during a deployment may not be the app's present one.
+func specOfTask(snap *state.Snapshot, t *model.Task) *model.AppSpec {
 	if release := state.Releases.Get(snap, model.ReleaseKey(t.App, t.Release)); release != nil {
-		return release.Spec.Backup
+		return &release.Spec
 	}
-	return specOf(snap, state.Apps.Get(snap, t.App)).Backup
+	return specOf(snap, state.Apps.Get(snap, t.App))
+}
+
+// hooksOf returns those of a task, or nil.
+func hooksOf(snap *state.Snapshot, t *model.Task) *model.BackupHooks {
+	return specOfTask(snap, t).Backup
+}
+
+// sharded reports whether each instance has a volume of its own that backups copy.
+func sharded(spec *model.AppSpec) bool {
+	return slices.ContainsFunc(spec.Volumes, func(m model.VolumeMount) bool { return m.PerInstance() && !m.Local })
 }
 
 // volumes copies all volumes: first those of apps with hooks, each time between their commands, then the others.
@@ -132,7 +142,8 @@ func (w *writer) reportOutside(app string, spec *model.AppSpec) {
 // locate sets the instance and its hooks, and adds volumes.
 func (h *hooked) locate(snap *state.Snapshot) {
 	fits := func(t *model.Task) bool { return runs(t) && (h.number == anyInstance || t.Instance == h.number) }
-	if h.in = instance(snap, h.app, fits); h.in != nil {
+	hasHooks := func(t *model.Task) bool { return fits(t) && hooksOf(snap, t) != nil }
+	if h.in = cmp.Or(instance(snap, h.app, hasHooks), instance(snap, h.app, fits)); h.in != nil {
 		h.hooks = cmp.Or(hooksOf(snap, h.in), &model.BackupHooks{})
 	}
 	for t := range state.Tasks.By(snap, "app", h.app) {

@@ -289,6 +289,44 @@ func TestHooksAreThoseOfTheInstancesRelease(t *testing.T) {
 	}
 }
 
+// A deployment runs, or will be rolled back. Instance 0 is of the first release.
+func TestHooksBetweenTwoReleases(t *testing.T) {
+	all, own := []model.VolumeMount{{Name: "all", Path: "/data", Shared: true}}, []model.VolumeMount{{Name: "db-{instance}", Path: "/data"}}
+	for name, c := range map[string]struct {
+		first, second model.AppSpec
+		release       uint64 // of instance 1
+		frozen        []int
+	}{
+		"hooks are added":         {model.AppSpec{Volumes: all}, model.AppSpec{Volumes: all, Backup: freezing}, 2, []int{1}},
+		"hooks are removed":       {model.AppSpec{Volumes: all, Backup: freezing}, model.AppSpec{Volumes: all}, 2, []int{0}},
+		"own volumes are removed": {model.AppSpec{Volumes: own, Backup: freezing}, model.AppSpec{Volumes: all, Backup: freezing}, 1, []int{0, 1}},
+	} {
+		for _, ids := range [][]string{{"db.a", "db.b"}, {"db.b", "db.a"}} {
+			m := newMaster(t, "m")
+			m.Must(&command.RegisterNode{Node: model.Node{ID: "id-agent", Name: "agent", Role: model.RoleAgent, Addr: "10.0.0.9", Status: model.NodeReady, Level: command.Speaks}})
+			for _, spec := range []model.AppSpec{c.first, c.second} {
+				spec.ID, spec.Instances, spec.Explicit = "/test/db", 2, true
+				m.Deploy(spec)
+			}
+			for i, release := range []uint64{1, c.release} {
+				m.Must(&command.CreateTasks{Tasks: []model.Task{{ID: ids[i], App: "/test/db", Release: release, Instance: i}}})
+				m.Run(ids[i], "/test/db", "agent")
+			}
+			var frozen []int
+			m.Exec = func(_ context.Context, in *model.Task, args []string, _ io.Writer) (int, error) {
+				if args[0] == "freeze" {
+					frozen = append(frozen, in.Instance)
+				}
+				return 0, nil
+			}
+			w := &writer{Service: m.Service, report: quiet}
+			if err := w.volumes(t.Context(), m.Cluster.Store.Snapshot()); err != nil || len(w.tags) > 0 || !slices.Equal(frozen, c.frozen) {
+				t.Errorf("%s: instances %v were frozen, want %v; %q %v", name, frozen, c.frozen, w.tags, err)
+			}
+		}
+	}
+}
+
 // A restore does not run the command after the copy, so an app may start in its maintenance mode.
 func TestRestoreNamesAppsThatMayBeFrozen(t *testing.T) {
 	at, lost := Place{Repository: t.TempDir(), Password: "correct horse"}, newMaster(t, "lost")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -20,20 +21,22 @@ import (
 // its dump.
 const hookLeaseTTL = 15 * time.Second
 
-// wordsFor returns the words for a task: its id, and APP#INSTANCE, since the state may have forgotten it when they are read.
-// Older releases write only the first, and take the second for an unknown task.
-func wordsFor(t *model.Task) []string { return []string{t.ID, instanceName(t.App, t.Instance)} }
+// wordsFor returns the words for a task: its id, APP#INSTANCE and @RELEASE, since the state may have forgotten it when they are
+// read. Older releases write only the first or two, and take the others for unknown tasks.
+func wordsFor(t *model.Task) []string {
+	return []string{t.ID, instanceName(t.App, t.Instance), "@" + strconv.FormatUint(t.Release, 10)}
+}
 
-// tasksOf returns the tasks for words of wordsFor. Those that the state has forgotten have only ID, App and Instance.
+// tasksOf returns the tasks for words of wordsFor. Those that the state has forgotten have only ID, App, Instance and Release.
 func tasksOf(snap *state.Snapshot, words []string) (tasks []*model.Task) {
+	padded := append(slices.Clone(words), "", "")
 	for i, id := range words {
+		app, number, _ := strings.Cut(padded[i+1], "#")
 		if t := state.Tasks.Get(snap, id); t != nil {
 			tasks = append(tasks, t)
-		} else if i+1 < len(words) {
-			app, number, _ := strings.Cut(words[i+1], "#")
-			if instance, err := strconv.Atoi(number); err == nil {
-				tasks = append(tasks, &model.Task{ID: id, App: app, Instance: instance})
-			}
+		} else if instance, err := strconv.Atoi(number); err == nil {
+			release, _ := strconv.ParseUint(strings.TrimPrefix(padded[i+2], "@"), 10, 64) // 0: unknown
+			tasks = append(tasks, &model.Task{ID: id, App: app, Instance: instance, Release: release})
 		}
 	}
 	return tasks

@@ -119,7 +119,7 @@ type Unreachable struct {
 	Expunge Duration `json:"expunge,omitempty"` // time until an instance may no longer come back with its node
 }
 
-// BackupHooks are commands that run in one running instance when a backup copies the app's volumes: before could
+// BackupHooks are commands that run in running instances when a backup copies the app's volumes: before could
 // write a dump into a volume, or stop writes until after.
 type BackupHooks struct {
 	Before  []string `json:"before,omitempty"`  // runs in one instance before the volumes are copied, in each if they have their own; if it fails, they are copied anyway, and the backup counts as incomplete
