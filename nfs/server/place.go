@@ -26,7 +26,6 @@ type place struct {
 	conn     net.Conn  // of the primary whose records come, or wait for use
 	peer     string    // that primary, or the last one
 	serving  bool      // from the beginning of Lead to the end of Yield
-	closed   bool      // by Server.Close
 	frozen   time.Time // until then silenced is not heard
 	silenced string    // a primary; empty: any
 	failed   time.Time // when the directory could not be opened last; Server.bad says why
@@ -91,6 +90,9 @@ func (s *Server) Lead(name string, t Term) error {
 	p := s.silence(name, func(p *place) { p.serving = true })
 	p.use.Lock()
 	defer p.use.Unlock()
+	if s.closed.Load() {
+		return errClosed
+	}
 	if x, err := s.export(name); err == nil {
 		if x.primary != nil {
 			x.primary.Want(t.Wanted)
@@ -191,7 +193,7 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 	defer c.Close()
 	s.mu.Lock()
 	p := s.place(name)
-	if p.serving || p.closed || time.Now().Before(p.frozen) && (p.silenced == peer || p.silenced == "") {
+	if p.serving || time.Now().Before(p.frozen) && (p.silenced == peer || p.silenced == "") {
 		s.mu.Unlock()
 		return errBusy
 	}
@@ -209,14 +211,25 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 			p.conn = nil
 		}
 	}()
-	if _, err := s.export(name); err == nil { // since the wait for use
-		return errBusy
+	if err := s.mayOpenCopy(name); err != nil { // since the wait for use
+		return err
 	}
 	if err := s.settle(name, p, false); err != nil {
 		return err
 	}
 	s.noteOpen(name, nil) // what cannot be opened is made again
 	return p.copy.Receive(c)
+}
+
+// mayOpenCopy is called with the place's use held.
+func (s *Server) mayOpenCopy(name string) error {
+	if s.closed.Load() {
+		return errClosed
+	}
+	if s.Serves(name) {
+		return errBusy
+	}
+	return nil
 }
 
 // Position returns the end of the log of this node's copy. For a short time after that, primary cannot change the copy; if
@@ -243,8 +256,8 @@ func (s *Server) position(name string, p *place) (store.Position, error) {
 	p.use.Lock()
 	defer p.use.Unlock()
 	defer s.positions.Forget(name) // whoever asks after the unlock must not share this answer: it may be outdated
-	if _, err := s.export(name); err == nil {
-		return store.Position{}, errBusy
+	if err := s.mayOpenCopy(name); err != nil {
+		return store.Position{}, err
 	}
 	s.mu.Lock()
 	err, failed := s.bad[name], p.failed

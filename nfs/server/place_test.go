@@ -107,3 +107,23 @@ func TestPositionOfADamagedCopy(t *testing.T) {
 		}
 	})
 }
+
+// A master that stops must not be chosen as the next primary, or leave a volume open.
+func TestClosedServerOpensNothing(t *testing.T) {
+	dir, o := t.TempDir(), Options{Copies: func(string) copies.Config { return copies.Config{} }}
+	s, err := Open(dir, o)
+	must(t, err)
+	must(t, errors.Join(s.CreateVolume("v", VolumeOptions{}), s.Close()))
+	unused, err := Open(dir, o)
+	must(t, errors.Join(err, unused.Close()))
+	for _, s := range []*Server{s, unused} {
+		a, b := net.Pipe()
+		a.Close()
+		_, asked := s.Position(t.Context(), "v", "other")
+		for _, err := range []error{asked, s.Receive(b, "next", "v"), s.Lead("v", Term{})} {
+			if !errors.Is(err, errClosed) {
+				t.Error(err)
+			}
+		}
+	}
+}

@@ -92,6 +92,7 @@ type Server struct {
 	bad map[string]error // volumes that cannot be opened, and why
 
 	places map[string]*place
+	closed atomic.Bool // no volume or copy is opened any more
 
 	positions singleflight.Group        // by volume
 	probing   atomic.Pointer[time.Time] // since when the disk has not answered Probe; nil: it has
@@ -374,6 +375,7 @@ const closeTime = 5 * time.Second
 // Close closes all connections, and the volumes after a checkpoint, if that takes no more than a few seconds. Copies get
 // all that was written.
 func (s *Server) Close() error {
+	s.closed.Store(true)
 	s.mu.Lock()
 	names := slices.Collect(maps.Keys(s.places))
 	s.mu.Unlock()
@@ -381,7 +383,7 @@ func (s *Server) Close() error {
 	var all sync.WaitGroup
 	for i, name := range names {
 		all.Go(func() {
-			p := s.silence(name, func(p *place) { p.closed = true })
+			p := s.silence(name, func(*place) {})
 			p.use.Lock()
 			defer p.use.Unlock()
 			errs[i] = errors.Join(s.yield(name, p, false, closeTime), p.copy.CloseWithin(closeTime))

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"appliance/nfs/store"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
@@ -25,7 +26,14 @@ func TestDamageOfVolumesAndCopies(t *testing.T) {
 	volume := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "data") }
 	data := bytes.Repeat([]byte("data"), 2048)
 	eventually(t, "served", func() bool { return primary.write(t, volume(), "f", data) == nil })
-	if err := primary.server.Close(); err != nil { // computes the checksums
+	if err := primary.server.Yield("data@1", false); err != nil {
+		t.Fatal(err)
+	}
+	closed, err := store.Open(filepath.Join(primary.dir, "data@1", "store"), store.Options{Reserve: 1 << 20})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := closed.Close(); err != nil { // computes the checksums
 		t.Fatal(err)
 	}
 	file := func(m master) string { return filepath.Join(m.dir, "data@1", "store", "data", "02", "2") }
