@@ -383,6 +383,9 @@ func (s *Server) Close() error {
 	var all sync.WaitGroup
 	for i, name := range names {
 		all.Go(func() {
+			if x, err := s.export(name); err == nil && x.primary != nil { // whoever has use may wait for copies, too
+				defer time.AfterFunc(copyTime, x.primary.Close).Stop()
+			}
 			p := s.silence(name, func(*place) {})
 			p.use.Lock()
 			defer p.use.Unlock()

@@ -22,9 +22,9 @@ import (
 // serve has this master serve the volumes whose primary it is, and no others, until ctx ends. Each has a worker, since one
 // may wait for the disk or its copies for a long time.
 func (v *Service) serve(ctx context.Context) error {
-	defer v.server.Close()
 	var all sync.WaitGroup
 	defer all.Wait()
+	defer v.server.Close() // first: without a majority, nothing else ends a worker's wait for a lost copy
 	opening := make(chan struct{}, maxAtOnce)
 	for ctx.Err() == nil {
 		snap := v.Store.Snapshot()
@@ -151,6 +151,9 @@ func (w *worker) lead(ctx context.Context, vol *model.Volume) bool {
 	if v.noteFailure(w.identity, err); err == nil {
 		w.claimed = false
 		return true
+	}
+	if ctx.Err() != nil { // the server may be closed
+		return false
 	}
 	v.Log.Error("cannot serve volume", "volume", w.identity, "err", err)
 	if err := v.replace(ctx, vol, "its data on "+v.Node.Name+" cannot be used"); err != nil && ctx.Err() == nil {

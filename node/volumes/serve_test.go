@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -317,4 +318,39 @@ func TestMissingCopyIsLoggedOnce(t *testing.T) {
 	if strings.Count(log.String(), "does not answer") != 2 {
 		t.Errorf("want one line for each epoch:\n%s", &log)
 	}
+}
+
+// Without a majority, a change waits for ever for a copy that is gone, and so does a worker that needs the volume.
+func TestMasterStopsWhileAWorkerWaitsForACopy(t *testing.T) {
+	t.Parallel()
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	m, gone := all["mm1"], all["mm2"]
+	var alone, waits atomic.Bool
+	m.Proposer = proposeFunc(func(ctx context.Context, cmd command.Command) (command.Result, error) {
+		if alone.Load() {
+			waits.Store(true)
+			return command.Result{}, errors.New("no leader")
+		}
+		return c.Propose(ctx, cmd)
+	})
+	volume := replicated(t, c, "data")
+	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 2, Volumes: []model.VolumeMount{{Name: "data", Path: "/data", Shared: true}}})
+	c.Must(&command.RegisterNode{Node: model.Node{ID: "id-ms1", Name: "ms1", Role: model.RoleAgent, Status: model.NodeReady, Level: command.Speaks, StartedAt: commandtest.Start}})
+	c.Run("db.1", "/test/db", "ms1")
+	if err := connect(t, m, "id-ms1")(); err != nil {
+		t.Fatal(err)
+	}
+	alone.Store(true)
+	gone.deaf.Lock()
+	if err := gone.HasCopy(t.Context(), volume(), gone.Node.ID); err != nil { // ends its connection
+		t.Fatal(err)
+	}
+	c.Status("ms1", model.NodeDown) // so the worker fences it
+	eventually(t, "that waits", waits.Load)
+	t.Cleanup(func() { // the masters stop before that
+		defer gone.deaf.Unlock()
+		defer alone.Store(false)
+		eventually(t, "the worker ends", func() bool { _, runs := m.workers.Load("data@1"); return !runs })
+	})
 }
