@@ -354,3 +354,25 @@ func TestMasterStopsWhileAWorkerWaitsForACopy(t *testing.T) {
 		eventually(t, "the worker ends", func() bool { _, runs := m.workers.Load("data@1"); return !runs })
 	})
 }
+
+// Nobody would delete its directory again.
+func TestVolumeThatIsRemovedWhileItIsOpenedLeavesNothing(t *testing.T) {
+	c := commandtest.New()
+	m := masters(t, c, "mm1", "mm2")["mm1"]
+	deleted := make(chan bool, 1)
+	m.Proposer = proposeFunc(func(ctx context.Context, cmd command.Command) (command.Result, error) {
+		res, err := c.Propose(ctx, cmd)
+		if _, claims := cmd.(*command.MoveVolume); claims && res.Err == nil && err == nil {
+			c.Must(&command.DeleteVolume{Name: "data", At: commandtest.Start})
+			go func() { deleted <- m.deleteRemoved(t.Context(), c.Store.Snapshot()) }()
+			time.Sleep(300 * time.Millisecond) // the answer is late
+		}
+		return res, err
+	})
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}}})
+	done := <-deleted
+	eventually(t, "the worker ends", func() bool { _, runs := m.workers.Load("data@1"); return !runs })
+	if left := m.server.Volumes(); !done || len(left) > 0 {
+		t.Error(done, left)
+	}
+}

@@ -306,6 +306,10 @@ func (v *Service) delete(ctx context.Context, identity string) error {
 	if state.RemovedVolumes.Get(snap, identity) == nil || identified(snap, identity) != nil {
 		return nil
 	}
+	if w, ok := v.workers.Load(identity); ok { // with the state from before, it may be about to create the volume
+		w.(*worker).mu.Lock()
+		defer w.(*worker).mu.Unlock()
+	}
 	freed, err := v.server.RemoveVolume(identity)
 	if err == nil {
 		var more uint64
