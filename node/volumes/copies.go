@@ -62,15 +62,19 @@ func (v *Service) Lead(ctx context.Context) {
 
 // awaitChange returns when volumes or nodes differ from the snapshot, a primary is lost, or some time has passed.
 func (v *Service) awaitChange(ctx context.Context, snap *state.Snapshot) {
-	primaries := map[string]bool{}
+	primaries, limit := map[string]bool{}, sweepEvery
+	possible := min(maxCopies, len(slices.Collect(state.Masters(snap))))
 	for vol := range served(snap) {
 		primaries[vol.Primary] = true
+		if len(vol.Members) < possible { // a proposal has failed, or a master did not answer
+			limit = watchEvery
+		}
 	}
 	every := lookEvery
 	if len(primaries) == 0 {
 		every = sweepEvery
 	}
-	for began := time.Now(); time.Since(began) < sweepEvery && ctx.Err() == nil; {
+	for began := time.Now(); time.Since(began) < limit && ctx.Err() == nil; {
 		wait, cancel := context.WithTimeout(ctx, every)
 		changed := snap.Wait(wait, state.Volumes.Name, state.Nodes.Name) == nil
 		cancel()

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -375,4 +376,25 @@ func TestVolumeThatIsRemovedWhileItIsOpenedLeavesNothing(t *testing.T) {
 	if left := m.server.Volumes(); !done || len(left) > 0 {
 		t.Error(done, left)
 	}
+}
+
+// Neither a proposal that fails nor a master that answers again changes the state. Meanwhile one disk has the volume.
+func TestNewVolumeGetsItsMastersSoonAfterAFault(t *testing.T) {
+	t.Parallel()
+	c := commandtest.New()
+	m := masters(t, c, "mm1", "mm2")["mm2"]
+	var looks, proposals atomic.Int32
+	m.Alive = func(string) bool { return looks.Add(1) > 1 }
+	m.Proposer = proposeFunc(func(ctx context.Context, cmd command.Command) (command.Result, error) {
+		if proposals.Add(1) == 1 {
+			return command.Result{}, errors.New("it is lost")
+		}
+		return c.Propose(ctx, cmd)
+	})
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1"}}})
+	m.BadDisk = func(string) bool { return false }
+	var leading sync.WaitGroup
+	leading.Go(func() { m.Lead(t.Context()) })
+	t.Cleanup(leading.Wait)
+	eventually(t, "it has two", func() bool { return len(state.Volumes.Get(c.Store.Snapshot(), "data").Members) == 2 })
 }
