@@ -122,7 +122,8 @@ func (w *world) storm() {
 }
 
 func (w *world) fault(s *site) {
-	m := s.last
+	m, off := s.last, false
+	w.locked(func() { off = m.off }) // the only field that other goroutines change
 	switch n := w.rand.IntN(20); {
 	case n < 5:
 		w.crashAll()
@@ -138,14 +139,14 @@ func (w *world) fault(s *site) {
 		}
 	case n < 10:
 		w.cutFor(m, pause(w.rand, time.Second))
-	case n < 11 && !m.off && w.rand.IntN(2) == 0:
+	case n < 11 && !off && w.rand.IntN(2) == 0:
 		w.locked(func() { s.excused = true })
 		w.cutFor(m, time.Duration(11+w.rand.IntN(30))*time.Second)
 	case n < 12:
 		w.log("fence", s)
 		w.locked(func() { s.excused = true })
 		must(w.t, w.server().Fence("v", s.name))
-	case n < 13 && !m.off:
+	case n < 13 && !off:
 		w.log("reboot", s)
 		m.cut()
 		w.locked(func() { m.destroyed, m.leaves = true, true })
