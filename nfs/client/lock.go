@@ -105,7 +105,7 @@ func (f *File) lock(by Caller, owner string, r lockrange.Range) error {
 	if err != nil {
 		return err
 	}
-	if f.downgrades(owner, r) { // see unlockRange
+	if f.downgrades(owner, r) { // the next reader must see the data even if the server restarts
 		if err := f.commit(by); err != nil {
 			return err
 		}
@@ -135,8 +135,8 @@ func (f *File) downgrades(owner string, r lockrange.Range) (yes bool) {
 	return yes
 }
 
-// noteDowngrade records a read lock that cannot be denied before it is sent. Others may have one, too, before the reply is
-// here, so the write lock must not be reclaimed.
+// noteDowngrade records a read lock before it is sent, if its owner has the whole range, so that it cannot be denied. Others
+// may have one, too, before the reply is here, so the write lock must not be reclaimed.
 func (f *File) noteDowngrade(owner string, r lockrange.Range) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

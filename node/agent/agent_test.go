@@ -159,6 +159,19 @@ func (b *bench) state(id string, want model.TaskState) {
 	b.until(id+" "+string(want), func() bool { t := b.task(id); return t != nil && t.Status.State == want })
 }
 
+// runsUnhealthy waits until a task is unhealthy, and checks that it is not ended for that.
+func (b *bench) runsUnhealthy(id string) {
+	b.t.Helper()
+	b.until(id+" unhealthy", func() bool {
+		h := b.task(id).Status.Healthy
+		return h != nil && !*h
+	})
+	time.Sleep(200 * time.Millisecond) // time for many failures
+	if got := b.task(id).Status.State; got != model.TaskRunning {
+		b.t.Errorf("%s is %s", id, got)
+	}
+}
+
 func TestTaskRunsUntilItIsStopped(t *testing.T) {
 	b := newBench(t)
 	b.start()
@@ -563,14 +576,7 @@ func TestInstancesThatAreAllUnhealthyAreNotEnded(t *testing.T) {
 	b.state("web.2", model.TaskRunning)
 	b.until("web.1 ready", func() bool { return b.task("web.1").Ready(true) })
 	ok.Store(false)
-	b.until("web.1 unhealthy", func() bool {
-		h := b.task("web.1").Status.Healthy
-		return h != nil && !*h
-	})
-	time.Sleep(200 * time.Millisecond) // time for many failures
-	if got := b.task("web.1").Status.State; got != model.TaskRunning {
-		t.Errorf("web.1 is %s", got)
-	}
+	b.runsUnhealthy("web.1")
 	ok.Store(true)
 	b.until("web.1 ready again", func() bool { return b.task("web.1").Ready(true) })
 }
@@ -589,14 +595,7 @@ func TestFrozenInstanceIsNotEnded(t *testing.T) {
 	b.place("web.1", ln.Addr().(*net.TCPAddr).Port)
 	b.until("web.1 ready", func() bool { return b.task("web.1").Ready(true) })
 	ln.Close()
-	b.until("web.1 unhealthy", func() bool {
-		h := b.task("web.1").Status.Healthy
-		return h != nil && !*h
-	})
-	time.Sleep(200 * time.Millisecond) // time for many failures
-	if got := b.task("web.1").Status.State; got != model.TaskRunning {
-		t.Errorf("web.1 is %s", got)
-	}
+	b.runsUnhealthy("web.1")
 	b.do(&command.ReleaseLease{Name: backup.Name, Holder: backup.Holder})
 	b.until("web.1 ended", func() bool { return !b.task("web.1").Live() })
 }

@@ -40,7 +40,8 @@ func (h hooked) name() string {
 
 func instanceName(app string, number int) string { return app + "#" + strconv.Itoa(number) }
 
-// hookedOf returns the places in which the hooks of an app run.
+// hookedOf returns one entry for an app with hooks, or one for each instance number if it is sharded. The releases of running
+// tasks count like the present one.
 func hookedOf(snap *state.Snapshot, a *model.App) (all []hooked) {
 	spec := specOf(snap, a)
 	hasHooks := func(t *model.Task) bool { return runs(t) && hooksOf(snap, t) != nil }

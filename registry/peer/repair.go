@@ -88,7 +88,8 @@ func (s *Service) repair(ctx context.Context, wanted Wanted) (fetched, missing i
 	return fetched, missing, err
 }
 
-// Lost returns the wanted blobs that no master had at the last repair. The map must not be changed.
+// Lost returns the wanted blobs that no master had at the last repair; none on other nodes than masters. Safe for concurrent
+// use; the map is shared and must not be changed.
 func (s *Service) Lost() map[ref.Digest]bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
