@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"time"
 
 	"appliance/nfs/store"
 	"appliance/raft/durable"
@@ -17,11 +19,22 @@ import (
 // optionsPart is the last file of a volume's backup. Without it the backup is incomplete.
 const optionsPart = "options.json"
 
-// Backup copies a volume while it is in use; see store.Volume.Backup.
-func (s *Server) Backup(name string, put store.Part) error {
+// confirmTime limits the wait of Backup for the volume's copies. It suffices to go on without those that are lost.
+const confirmTime = 10 * time.Second
+
+// Backup copies a volume while it is in use; see store.Volume.Backup. The copy has all changes that any master has acknowledged
+// before the call. ctx only ends the wait for that to be certain.
+func (s *Server) Backup(ctx context.Context, name string, put store.Part) error {
 	x, err := s.export(name)
 	if err != nil {
 		return err
+	}
+	if x.primary != nil {
+		ctx, cancel := context.WithTimeout(ctx, confirmTime)
+		defer cancel()
+		if err := x.primary.Confirm(ctx); err != nil {
+			return fmt.Errorf("the other copies of volume %s do not answer, so another master may serve it: %w", name, err)
+		}
 	}
 	if err := x.vol.Backup(put); err != nil {
 		return fmt.Errorf("copy volume %s: %w", name, err)

@@ -26,7 +26,7 @@ func TestRestoreFromABackup(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.Backup("v", func(part string, size int64, in io.Reader) error {
+		if err := s.Backup(t.Context(), "v", func(part string, size int64, in io.Reader) error {
 			if parts--; parts < 0 {
 				_, err := io.Copy(io.Discard, in)
 				return err

@@ -61,7 +61,7 @@ type Keys interface {
 // Volumes copies volumes. See volumes.Service.
 type Volumes interface {
 	// Backup writes the state of a volume at one moment, from whichever master serves it.
-	Backup(ctx context.Context, name string, w io.Writer) error
+	Backup(ctx context.Context, v *model.Volume, w io.Writer) error
 	// Restore makes a volume on this master from what Backup has written. Nobody uses it before it is
 	// in the state.
 	Restore(ctx context.Context, name string, r io.Reader) (model.Volume, error)
@@ -347,6 +347,7 @@ const readAgain = 1 << 30
 // writer adds the files of one backup to a repository.
 type writer struct {
 	*Service
+	then   *state.Snapshot // the state of the backup
 	repo   *restic.Repository
 	report func(string)
 	files  map[string]restic.File
@@ -367,11 +368,11 @@ func (s *Service) write(ctx context.Context, repo *restic.Repository, report fun
 	if err != nil {
 		return made, err
 	}
-	w := &writer{Service: s, repo: repo, report: report, files: map[string]restic.File{}}
+	w := &writer{Service: s, then: snap, repo: repo, report: report, files: map[string]restic.File{}}
 	for _, part := range []func() error{
-		func() error { return w.state(ctx, snap, made.Time) },
-		func() error { return w.images(ctx, snap, earlier) },
-		func() error { return w.volumes(ctx, snap) },
+		func() error { return w.state(ctx, made.Time) },
+		func() error { return w.images(ctx, earlier) },
+		func() error { return w.volumes(ctx) },
 	} {
 		if err := part(); err != nil {
 			return made, err
@@ -439,9 +440,9 @@ func (w *writer) lack(what string, err error) {
 	}
 }
 
-func (w *writer) state(ctx context.Context, snap *state.Snapshot, now time.Time) error {
+func (w *writer) state(ctx context.Context, now time.Time) error {
 	w.report("copying the state")
-	keys, failed := w.Keys.SealKeys(snap)
+	keys, failed := w.Keys.SealKeys(w.then)
 	for id, err := range failed {
 		w.lack(keyDir+id, err)
 	}
@@ -451,7 +452,7 @@ func (w *writer) state(ctx context.Context, snap *state.Snapshot, now time.Time)
 		}
 	}
 	err := w.put(ctx, stateFile, func(to io.Writer) error {
-		return archive.Write(to, snap, archive.Header{Time: now, Term: w.Term(), Version: w.Version})
+		return archive.Write(to, w.then, archive.Header{Time: now, Term: w.Term(), Version: w.Version})
 	})
 	if size := uint64(w.files[stateFile].Size); err == nil && size > w.maxState() { // its volumes can be restored one by one
 		w.lack("state", fmt.Errorf("it has %d MiB, and only %d can be restored: delete large keys and values", size>>20, w.maxState()>>20))
@@ -461,8 +462,8 @@ func (w *writer) state(ctx context.Context, snap *state.Snapshot, now time.Time)
 
 // images adds all blobs of the registry. Those of an earlier backup are not read again: a digest
 // never changes its content.
-func (w *writer) images(ctx context.Context, snap *state.Snapshot, earlier map[string]restic.File) error {
-	all := imageBlobs(snap)
+func (w *writer) images(ctx context.Context, earlier map[string]restic.File) error {
+	all := imageBlobs(w.then)
 	w.report(fmt.Sprintf("copying %d parts of images", len(all)))
 	for _, d := range all {
 		name := imageDir + string(d)
@@ -498,38 +499,59 @@ func imageBlobs(snap *state.Snapshot) (out []ref.Digest) {
 	return slices.Compact(out)
 }
 
-func (w *writer) volume(ctx context.Context, snap *state.Snapshot, v *model.Volume) error {
-	if v.Local {
-		w.report("leaving out volume " + v.Name + ", which is only on the disk of a node: back it up with a program of its app")
+// volume adds a volume, if the state of the backup has it: nothing would restore another one.
+func (w *writer) volume(ctx context.Context, name string) error {
+	then := state.Volumes.Get(w.then, name)
+	if then == nil {
 		return nil
 	}
-	name, primary := v.Name, ""
-	write := func(to io.Writer) error {
-		if now := state.Volumes.Get(w.Store.Snapshot(), name); now != nil {
-			primary = now.Primary
-		}
-		in, out := io.Pipe()
-		damaged := make(chan bool, 1)
-		go func() { damaged <- hasDamage(in) }()
-		err := w.Volumes.Backup(ctx, name, io.MultiWriter(to, out))
-		out.Close()
-		if tag := damagedTag + volumeDir + name; <-damaged && err == nil {
-			w.tags = append(w.tags, tag)
-		}
-		return err
+	if then.Local {
+		w.report("leaving out volume " + name + ", which is only on the disk of a node: back it up with a program of its app")
+		return nil
 	}
 	for tries := 1; ; tries++ {
-		w.report("copying volume " + name)
-		err := w.put(ctx, volumeDir+name+volumeExt, write)
-		unread := errors.As(err, new(errSource))
-		if unread && state.Volumes.Get(w.Store.Snapshot(), name) == nil && command.CheckUnmounted(snap, name) == nil {
-			w.report("leaving out volume " + name + ", which was removed meanwhile") // and no app of the backup's state uses
-			return nil
+		now := w.present(then)
+		if now == nil {
+			break
 		}
-		if tries == volumeTries || !unread || !w.awaitMove(ctx, name, primary) {
+		if now.Identity() == then.Identity() {
+			w.report("copying volume " + name)
+		} else {
+			w.report("copying volume " + name + ", which was restored or created again meanwhile")
+		}
+		err := w.put(ctx, volumeDir+name+volumeExt, func(to io.Writer) error { return w.copyVolume(ctx, now, to) })
+		if !errors.As(err, new(errSource)) || tries == volumeTries || !w.awaitChange(ctx, now) {
 			return w.tolerate(ctx, volumeDir+name, err)
 		}
 	}
+	if command.CheckUnmounted(w.then, name) != nil {
+		w.lack(volumeDir+name, errors.New("it was removed meanwhile, and an app had it when the backup began"))
+	} else {
+		w.report("leaving out volume " + name + ", which was removed meanwhile")
+	}
+	return nil
+}
+
+// present returns the volume that has taken the place of one in the backup's state, or that itself; nil if none has. Apps of that
+// state must not get the data of another environment.
+func (w *writer) present(then *model.Volume) *model.Volume {
+	if now := state.Volumes.Get(w.Store.Snapshot(), then.Name); now != nil && !now.Local && now.Env == then.Env {
+		return now
+	}
+	return nil
+}
+
+// copyVolume writes a volume, and tags the backup if that has damaged blocks.
+func (w *writer) copyVolume(ctx context.Context, v *model.Volume, to io.Writer) error {
+	in, out := io.Pipe()
+	damaged := make(chan bool, 1)
+	go func() { damaged <- hasDamage(in) }()
+	err := w.Volumes.Backup(ctx, v, io.MultiWriter(to, out))
+	out.Close()
+	if <-damaged && err == nil {
+		w.tags = append(w.tags, damagedTag+volumeDir+v.Name)
+	}
+	return err
 }
 
 const (
@@ -537,17 +559,17 @@ const (
 	moveTime    = 10 * time.Second // the longest that a volume is without a master that serves it
 )
 
-// awaitMove reports whether another master than from serves a volume, or soon does.
-func (w *writer) awaitMove(ctx context.Context, volume, from string) bool {
+// awaitChange reports whether a volume was removed or has another master, or soon has.
+func (w *writer) awaitChange(ctx context.Context, was *model.Volume) bool {
 	ctx, cancel := context.WithTimeout(ctx, moveTime)
 	defer cancel()
 	for {
 		snap := w.Store.Snapshot()
-		v := state.Volumes.Get(snap, volume)
-		if v != nil && v.Primary != from {
+		v := state.Volumes.Get(snap, was.Name)
+		if v == nil || v.Identity() != was.Identity() || v.Primary != was.Primary {
 			return true
 		}
-		if v == nil || len(v.InSync) < 2 || snap.Wait(ctx, state.Volumes.Name) != nil {
+		if len(v.InSync) < 2 || snap.Wait(ctx, state.Volumes.Name) != nil {
 			return false
 		}
 	}

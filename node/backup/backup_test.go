@@ -94,6 +94,11 @@ func newMaster(t *testing.T, name string) *master {
 // volume adds a volume with one file.
 func (m *master) volume(t *testing.T, name, text string) {
 	t.Helper()
+	m.volumeOf(t, "test", name, text)
+}
+
+func (m *master) volumeOf(t *testing.T, env, name, text string) {
+	t.Helper()
 	v, err := store.Open(t.TempDir(), store.Options{})
 	if err != nil {
 		t.Fatal(err)
@@ -125,7 +130,7 @@ func (m *master) volume(t *testing.T, name, text string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	row.Env, row.MaxBytes = "test", 1<<30
+	row.Env, row.MaxBytes = env, 1<<30
 	m.Must(&command.PutVolume{Volume: row})
 	m.content(t, name)
 }
@@ -134,7 +139,7 @@ func (m *master) volume(t *testing.T, name, text string) {
 func (m *master) content(t *testing.T, name string) (out string) {
 	t.Helper()
 	var archive bytes.Buffer
-	if err := m.Volumes.Backup(t.Context(), name, &archive); err != nil { // also right after its creation
+	if err := m.Volumes.Backup(t.Context(), state.Volumes.Get(m.Cluster.Store.Snapshot(), name), &archive); err != nil { // also right after its creation
 		t.Fatal(err)
 	}
 	for in := tar.NewReader(&archive); ; {
@@ -865,7 +870,7 @@ type cutOff struct {
 	err error
 }
 
-func (c cutOff) Backup(_ context.Context, _ string, w io.Writer) error {
+func (c cutOff) Backup(_ context.Context, _ *model.Volume, w io.Writer) error {
 	_, _ = io.WriteString(w, "the beginning")
 	return c.err
 }

@@ -96,11 +96,11 @@ func sharded(spec *model.AppSpec) bool {
 }
 
 // volumes copies all volumes: first those of apps with hooks, each time between their commands, then the others.
-func (w *writer) volumes(ctx context.Context, snap *state.Snapshot) error {
+func (w *writer) volumes(ctx context.Context) error {
 	var apps []hooked // those that are done come last
-	for a := range state.Apps.All(snap) {
-		apps = append(apps, hookedOf(snap, a)...)
-		w.reportOutside(a.ID, specOf(snap, a))
+	for a := range state.Apps.All(w.then) {
+		apps = append(apps, hookedOf(w.then, a)...)
+		w.reportOutside(a.ID, specOf(w.then, a))
 	}
 	var copied []string
 	for len(apps) > 0 && !apps[0].done {
@@ -111,7 +111,7 @@ func (w *writer) volumes(ctx context.Context, snap *state.Snapshot) error {
 		var group []hooked
 		var names []string
 		group, names, apps = together(apps) // with those that are done, if an app that has started since shares a volume
-		if err := w.around(ctx, now, group, names); err != nil {
+		if err := w.around(ctx, group, names); err != nil {
 			return err
 		}
 		copied = append(copied, names...)
@@ -120,11 +120,11 @@ func (w *writer) volumes(ctx context.Context, snap *state.Snapshot) error {
 			apps = append(apps, h)
 		}
 	}
-	for v := range state.Volumes.All(snap) {
+	for v := range state.Volumes.All(w.then) {
 		if slices.Contains(copied, v.Name) {
 			continue
 		}
-		if err := w.volume(ctx, snap, v); err != nil {
+		if err := w.volume(ctx, v.Name); err != nil {
 			return err
 		}
 	}
@@ -193,7 +193,7 @@ func together(all []hooked) (group []hooked, volumes []string, others []hooked) 
 }
 
 // around copies volumes between the commands of some apps.
-func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked, volumes []string) error {
+func (w *writer) around(ctx context.Context, apps []hooked, volumes []string) error {
 	var tasks []string
 	for _, h := range apps {
 		if h.in != nil {
@@ -234,10 +234,8 @@ func (w *writer) around(ctx context.Context, snap *state.Snapshot, apps []hooked
 		}
 	}
 	for _, name := range volumes {
-		if v := state.Volumes.Get(snap, name); v != nil {
-			if err := w.volume(ctx, snap, v); err != nil {
-				return err
-			}
+		if err := w.volume(ctx, name); err != nil {
+			return err
 		}
 	}
 	for _, h := range prepared {

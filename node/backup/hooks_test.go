@@ -22,9 +22,9 @@ type copier struct {
 	did *[]string
 }
 
-func (c copier) Backup(ctx context.Context, name string, w io.Writer) error {
-	*c.did = append(*c.did, "copy "+name)
-	return c.Volumes.Backup(ctx, name, w)
+func (c copier) Backup(ctx context.Context, v *model.Volume, w io.Writer) error {
+	*c.did = append(*c.did, "copy "+v.Name)
+	return c.Volumes.Backup(ctx, v, w)
 }
 
 // The volumes of an app are copied between its commands. One that fails makes the backup incomplete, but no more.
@@ -202,14 +202,14 @@ type moving struct {
 	lose func()
 }
 
-func (m *moving) Backup(ctx context.Context, name string, w io.Writer) error {
+func (m *moving) Backup(ctx context.Context, v *model.Volume, w io.Writer) error {
 	if lose := m.lose; lose != nil {
 		m.lose = nil
 		lose()
 		fmt.Fprint(w, "the beginning")
 		return errors.New("connection reset")
 	}
-	return m.Volumes.Backup(ctx, name, w)
+	return m.Volumes.Backup(ctx, v, w)
 }
 
 // A volume that somebody removes meanwhile is only missed by apps of the backup's state.
@@ -234,6 +234,60 @@ func TestVolumeThatIsRemovedDuringABackup(t *testing.T) {
 		if b, err := m.Create(t.Context(), at, 0, quiet); err != nil || !slices.Equal(b.Missing, want) {
 			t.Errorf("%s: %q are missing, %v", name, b.Missing, err)
 		}
+	}
+}
+
+// A volume of the same name may belong to another environment, whose data the apps of the backup must not get.
+func TestVolumeThatIsReplacedDuringABackup(t *testing.T) {
+	for _, env := range []string{"test", "production"} {
+		t.Run(env, func(t *testing.T) {
+			m, next := newMaster(t, "m"), newMaster(t, "next")
+			m.volume(t, "shop", "old")
+			var said []string
+			at := Place{Repository: t.TempDir(), Password: "correct horse"}
+			_, err := m.Create(t.Context(), at, 0, func(line string) {
+				if said = append(said, line); line == "copying the state" {
+					m.Must(&command.DeleteVolume{Name: "shop"})
+					m.volumeOf(t, env, "shop", "new")
+				}
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if !slices.ContainsFunc(said, func(line string) bool { return strings.Contains(line, "shop") && strings.Contains(line, "meanwhile") }) {
+				t.Errorf("nobody is told: %q", said)
+			}
+			out, err := next.Restore(t.Context(), at, "", quiet)
+			if want := map[string]string{"test": "new"}[env]; err != nil || next.content(t, "shop") != want || (len(out.Empty) == 1) != (want == "") {
+				t.Errorf("%+v, %v; want %q", out, err, want)
+			}
+		})
+	}
+}
+
+// The app has lost its volume before it is its turn, but has it in the state of the backup.
+func TestVolumeThatIsRemovedBeforeItsHooks(t *testing.T) {
+	m := newMaster(t, "m")
+	m.Must(&command.RegisterNode{Node: model.Node{ID: "id-agent", Name: "agent", Role: model.RoleAgent, Status: model.NodeReady, Level: command.Speaks}})
+	deploy := func(app, task string, volumes ...model.VolumeMount) {
+		m.Deploy(model.AppSpec{ID: app, Instances: 1, Explicit: true, Volumes: volumes, Backup: &model.BackupHooks{Before: []string{"dump"}}})
+		m.Run(task, app, "agent")
+	}
+	for _, name := range []string{"a", "b"} {
+		m.volume(t, name, "text")
+		deploy("/test/"+name, name+".1", model.VolumeMount{Name: name, Path: "/data"})
+	}
+	m.Exec = func(_ context.Context, task *model.Task, _ []string, _ io.Writer) (int, error) {
+		if task.ID == "a.1" {
+			m.Observe("b.1", model.TaskKilled, nil)
+			deploy("/test/b", "b.2")
+			m.Must(&command.DeleteVolume{Name: "b"})
+		}
+		return 0, nil
+	}
+	b, err := m.Create(t.Context(), Place{Repository: t.TempDir(), Password: "correct horse"}, 0, quiet)
+	if err != nil || !slices.Equal(b.Missing, []string{volumeDir + "b"}) {
+		t.Errorf("%q are missing, %v", b.Missing, err)
 	}
 }
 
@@ -319,8 +373,8 @@ func TestHooksBetweenTwoReleases(t *testing.T) {
 				}
 				return 0, nil
 			}
-			w := &writer{Service: m.Service, report: quiet}
-			if err := w.volumes(t.Context(), m.Cluster.Store.Snapshot()); err != nil || len(w.tags) > 0 || !slices.Equal(frozen, c.frozen) {
+			w := &writer{Service: m.Service, then: m.Cluster.Store.Snapshot(), report: quiet}
+			if err := w.volumes(t.Context()); err != nil || len(w.tags) > 0 || !slices.Equal(frozen, c.frozen) {
 				t.Errorf("%s: instances %v were frozen, want %v; %q %v", name, frozen, c.frozen, w.tags, err)
 			}
 		}

@@ -85,7 +85,8 @@ func (m *member) Propose(ctx context.Context, c command.Command) (command.Result
 // backUp starts a backup, and returns a function that waits for what it lacks.
 func (m *member) backUp() (lacks func(want ...string)) {
 	t, ended := m.cluster.t, make(chan error, 1)
-	go func() { ended <- m.volumes(t.Context(), m.Store.Snapshot()) }()
+	m.then = m.Store.Snapshot()
+	go func() { ended <- m.volumes(t.Context()) }()
 	synctest.Wait()
 	return func(want ...string) {
 		t.Helper()

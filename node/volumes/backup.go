@@ -31,11 +31,7 @@ const PathBackup = "/rpc/volume"
 
 // Backup writes a copy of a volume as a tar archive, from the master that serves it. The copy has the
 // state of one moment; see store.Volume.Backup. It fails when ctx ends or the volume leaves that master, even if its disk hangs.
-func (v *Service) Backup(ctx context.Context, name string, w io.Writer) error {
-	vol := state.Volumes.Get(v.Store.Snapshot(), name)
-	if vol == nil {
-		return fmt.Errorf("volume %s does not exist any more", name)
-	}
+func (v *Service) Backup(ctx context.Context, vol *model.Volume, w io.Writer) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() { cancel(v.awaitDeparture(ctx, vol)) })
@@ -152,7 +148,7 @@ func (v *Service) awaitServed(ctx context.Context, identity string) *model.Volum
 func (v *Service) pack(ctx context.Context, identity string, w io.Writer) error {
 	v.awaitServed(ctx, identity) // if not, the server says why
 	out, buf := tar.NewWriter(w), make([]byte, copySize)
-	err := v.server.Backup(identity, func(part string, size int64, r io.Reader) error {
+	err := v.server.Backup(ctx, identity, func(part string, size int64, r io.Reader) error {
 		if err := out.WriteHeader(&tar.Header{Name: part, Size: size, Mode: 0o600}); err != nil {
 			return err
 		}

@@ -138,7 +138,7 @@ func (v *Service) duplicate(ctx context.Context, source *model.Volume, to string
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		w.CloseWithError(v.Backup(ctx, source.Name, w))
+		w.CloseWithError(v.Backup(ctx, source, w))
 	}()
 	made, err := v.Restore(ctx, to, r)
 	r.CloseWithError(errors.New("the copy has ended"))

@@ -57,7 +57,7 @@ func TestDamageOfVolumesAndCopies(t *testing.T) {
 	if asked.Load() <= 2 {
 		t.Error("a copy was replaced that could not be asked for the damaged block")
 	}
-	if err := primary.Backup(t.Context(), "data", io.Discard); err != nil {
+	if err := primary.Backup(t.Context(), volume(), io.Discard); err != nil {
 		t.Error(err)
 	}
 	other.scrubDue(t.Context())

@@ -150,7 +150,7 @@ func TestBackupDoesNotWaitForAHungDisk(t *testing.T) {
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
 				result, began := make(chan error, 1), make(chan struct{})
-				go func() { close(began); result <- all[by].Backup(ctx, "data", io.Discard) }()
+				go func() { close(began); result <- all[by].Backup(ctx, volume(), io.Discard) }()
 				<-began
 				select {
 				case err := <-result:
@@ -171,6 +171,33 @@ func TestBackupDoesNotWaitForAHungDisk(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// The others may have chosen a successor, which has acknowledged newer changes, such as the dump that the backup is about.
+func TestMasterThatIsCutOffCopiesNoVolume(t *testing.T) {
+	for _, by := range []string{"mm1", "mm2"} {
+		t.Run(by, func(t *testing.T) {
+			t.Parallel()
+			c := commandtest.New()
+			all := masters(t, c, "mm1", "mm2")
+			vol := replicated(t, c, "data")()
+			all["mm1"].lost.Store("id-mm1", true)
+			all["mm2"].deaf.Lock()
+			hear := sync.OnceFunc(all["mm2"].deaf.Unlock)
+			defer hear()
+			if _, err := all["mm2"].server.Position(t.Context(), vol.Identity(), vol.Primary); err != nil { // as before it takes over
+				t.Fatal(err)
+			}
+			time.Sleep(2 * time.Second) // a successor waits for the end of the lease
+			var got bytes.Buffer
+			if err := all[by].Backup(t.Context(), vol, &got); err == nil || !strings.Contains(err.Error(), "another master may serve it") || got.Len() > 0 {
+				t.Errorf("%d bytes, %v", got.Len(), err)
+			}
+			all["mm1"].lost.Clear()
+			hear()
+			eventually(t, "it is copied", func() bool { return all[by].Backup(t.Context(), vol, io.Discard) == nil })
+		})
 	}
 }
 
