@@ -207,14 +207,17 @@ func (v *Service) move(ctx context.Context, c *command.MoveVolume) error {
 	return err
 }
 
-var errReplaced = errors.New("another master serves the volume already")
+var (
+	errReplaced = errors.New("another master serves the volume already")
+	errLeaving  = errors.New("this master stops")
+)
 
 // position returns the end of the log of a master's copy, which does not change for a while then.
 func (v *Service) position(ctx context.Context, snap *state.Snapshot, node string, vol *model.Volume) (at store.Position, err error) {
 	ctx, cancel := context.WithTimeout(ctx, positionTime)
 	defer cancel()
 	if node == v.Node.ID {
-		return v.server.Position(ctx, vol.Identity(), vol.Primary)
+		return v.ownPosition(ctx, vol.Identity(), vol.Primary)
 	}
 	n := state.Nodes.Get(snap, node)
 	if n == nil {
@@ -240,6 +243,14 @@ func (v *Service) position(ctx context.Context, snap *state.Snapshot, node strin
 	return at, json.NewDecoder(http.MaxBytesReader(nil, resp.Body, 1<<10)).Decode(&at)
 }
 
+// ownPosition fails after Leave, so that this master is not chosen as the next primary.
+func (v *Service) ownPosition(ctx context.Context, identity, primary string) (store.Position, error) {
+	if v.leaving.Load() {
+		return store.Position{}, errLeaving
+	}
+	return v.server.Position(ctx, identity, primary)
+}
+
 // HasCopy returns an error unless a master answers and has data of a volume, which may be outdated.
 func (v *Service) HasCopy(ctx context.Context, vol *model.Volume, node string) error {
 	_, err := v.position(ctx, v.Store.Snapshot(), node, vol)
@@ -255,7 +266,7 @@ func (v *Service) ServePosition(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, errReplaced.Error(), http.StatusConflict)
 		return
 	}
-	at, err := v.server.Position(r.Context(), id, r.URL.Query().Get("primary"))
+	at, err := v.ownPosition(r.Context(), id, r.URL.Query().Get("primary"))
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusNotFound)
 		return

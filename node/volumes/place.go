@@ -116,6 +116,9 @@ func (v *Service) ServeSpace(w http.ResponseWriter, r *http.Request) {
 	if id := r.URL.Query().Get("id"); err == nil && id != "" {
 		free, err = v.server.FreeFor(id)
 	}
+	if v.leaving.Load() {
+		err = errLeaving
+	}
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusNotFound)
 		return

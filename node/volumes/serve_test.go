@@ -425,3 +425,21 @@ func TestNewVolumeGetsItsMastersSoonAfterAFault(t *testing.T) {
 	t.Cleanup(leading.Wait)
 	eventually(t, "it has two", func() bool { return len(state.Volumes.Get(c.Store.Snapshot(), "data").Members) == 2 })
 }
+
+// It would not serve the volume, and the copy of the previous primary would not count as complete any more.
+func TestNoVolumeGoesToAMasterThatStops(t *testing.T) {
+	t.Parallel()
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	m, stops, volume := all["mm1"], all["mm2"], replicated(t, c, "data")
+	stops.Leave()
+	if to := m.FirstWithSpace(t.Context(), []string{"id-mm2", "id-mm1"}); to != "id-mm1" {
+		t.Error("it gets a new volume")
+	}
+	if err := stops.replace(t.Context(), volume(), "test"); err != nil || volume().Primary != "id-mm1" {
+		t.Fatal("as the leader, it chooses itself", err)
+	}
+	if m.Leave(); volume().Primary != "id-mm1" {
+		t.Error("the volume is handed to it; complete are", volume().InSync)
+	}
+}
