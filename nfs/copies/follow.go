@@ -17,8 +17,11 @@ import (
 
 // Here the primary connects to one copy, brings it up to date, and has it count.
 
-// follow keeps one copy until ctx ends.
+// follow keeps one copy until ctx ends. It waits for the previous call for that node, which would end the link of this one.
 func (p *Primary) follow(ctx context.Context, node string) {
+	turn, _ := p.turns.LoadOrStore(node, new(sync.Mutex))
+	turn.(*sync.Mutex).Lock()
+	defer turn.(*sync.Mutex).Unlock()
 	for last := ""; ctx.Err() == nil; sleep.For(ctx, retryAfter) {
 		if err := p.copyTo(ctx, node); ctx.Err() == nil && err.Error() != last {
 			last = err.Error()

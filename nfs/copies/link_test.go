@@ -147,3 +147,65 @@ func TestLargeBatchIsSentInPieces(t *testing.T) {
 		t.Errorf("record %d is acknowledged, the copy has %d", last, has)
 	}
 }
+
+// stalling is a connection that calls a function after each read or write.
+type stalling struct {
+	net.Conn
+	after func()
+}
+
+func (s stalling) Read(p []byte) (int, error)  { defer s.after(); return s.Conn.Read(p) }
+func (s stalling) Write(p []byte) (int, error) { defer s.after(); return s.Conn.Write(p) }
+
+// The previous link of a copy may still wait for the disk, before or after it has joined.
+func TestCopyThatIsWantedAgainKeepsItsNewLink(t *testing.T) {
+	for _, joined := range []bool{false, true} {
+		t.Run(fmt.Sprint("joined ", joined), func(t *testing.T) {
+			c, _, p, _ := leadWith(t, func(c net.Conn) net.Conn { return c })
+			linked := func() *link { p.mu.Lock(); defer p.mu.Unlock(); return p.links["b"] }
+			until := func(ok func() bool) {
+				for end := time.Now().Add(10 * time.Second); !ok() && time.Now().Before(end); {
+					time.Sleep(time.Millisecond)
+				}
+			}
+			var stall, stalls atomic.Bool
+			old, resume := context.WithCancel(t.Context())
+			defer resume()
+			dial := c.dial("a")
+			p.Record = c.record("a")
+			p.Want(nil)
+			until(func() bool { return linked() == nil })
+			p.Dial = func(ctx context.Context, node string) (net.Conn, error) {
+				conn, err := dial(ctx, node)
+				if stalls.Load() {
+					return conn, err
+				}
+				return stalling{conn, func() {
+					if stall.CompareAndSwap(true, false) {
+						stalls.Store(true)
+						<-old.Done()
+					}
+				}}, err
+			}
+			stall.Store(!joined)
+			p.Want([]string{"b"})
+			if joined {
+				until(func() bool { return linked() != nil })
+				stall.Store(true)
+				p.mu.Lock()
+				p.links["b"].ask = true
+				p.changed()
+				p.mu.Unlock()
+			}
+			until(stalls.Load)
+			p.Want(nil)
+			p.Want([]string{"b"})
+			time.Sleep(200 * time.Millisecond) // for the next link, if that does not wait
+			resume()
+			time.Sleep(200 * time.Millisecond) // for the end of the previous one
+			if until(func() bool { return linked() != nil }); linked() == nil {
+				t.Error("the copy is connected, but gets no records")
+			}
+		})
+	}
+}

@@ -58,6 +58,7 @@ type Primary struct {
 	ctx    context.Context
 	stop   context.CancelFunc
 	runs   sync.WaitGroup
+	turns  sync.Map // node -> *sync.Mutex, held by follow
 
 	recording sync.Mutex // one change of the in-sync set at a time; locked before mu
 
