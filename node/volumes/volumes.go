@@ -158,7 +158,8 @@ func identified(snap *state.Snapshot, identity string) *model.Volume {
 
 // Mount implements agent.Volumes.
 func (v *Service) Mount(ctx context.Context, name string) (string, error) {
-	if state.Volumes.Get(v.Store.Snapshot(), name) == nil { // a master that has just started has an old state, or none
+	// A master that has just started has an old state, or none. It would create a local volume again that was removed.
+	if vol := state.Volumes.Get(v.Store.Snapshot(), name); vol == nil || vol.Local && !v.current.Load() && !v.had(vol.Identity()) {
 		wait, cancel := context.WithTimeout(ctx, syncTimeout)
 		defer cancel()
 		if err := v.Sync(wait); err != nil {

@@ -331,6 +331,29 @@ func TestLocalVolume(t *testing.T) {
 	}
 }
 
+// A master begins with its last snapshot, and its agent starts tasks again without waiting for more.
+func TestOldStateDoesNotBringBackARemovedLocalVolume(t *testing.T) {
+	c := commandtest.New()
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "db", ID: "old", Local: true, Primary: "id-mm1", InSync: []string{"id-mm1"}}})
+	v := storage(t, c, "id-mm1", t.TempDir())
+	alone := func(context.Context) error { return errors.New("no leader") }
+	v.Sync = alone
+	if dir, err := v.Mount(t.Context(), "db"); err == nil {
+		t.Fatal("the app gets an empty directory:", dir)
+	}
+	v.Sync = func(context.Context) error {
+		c.Must(&command.DeleteVolume{Name: "db", At: commandtest.Start},
+			&command.PutVolume{Volume: model.Volume{Name: "db", ID: "new", Local: true, Primary: "id-mm1", InSync: []string{"id-mm1"}}})
+		return nil
+	}
+	for range 2 { // one that it has needs no master
+		if dir, err := v.Mount(t.Context(), "db"); err != nil || dir != v.local("db@new") {
+			t.Fatal(dir, err)
+		}
+		v.Sync = alone
+	}
+}
+
 // An app cannot fill the disk through a local volume with a size, and neither can the size itself.
 func TestLocalVolumeWithASize(t *testing.T) {
 	needs.Tool(t, "mke2fs", "e2fsprogs")
