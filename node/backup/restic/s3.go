@@ -117,6 +117,9 @@ func splitS3(address string) (server *url.URL, bucket, prefix string, err error)
 	return u, bucket, prefix, nil
 }
 
+// errNoS3 is for status 404 with neither the document nor the header of S3. The file may well be there.
+var errNoS3 = errors.New("the answer 404 is not one of S3: the address is wrong, or a proxy does not reach the server")
+
 // s3Error returns what an error means for a Storage.
 func s3Error(err error) error {
 	var refused minio.ErrorResponse
@@ -127,6 +130,8 @@ func s3Error(err error) error {
 		return fmt.Errorf("%w: %w", syscall.ENOSPC, err)
 	case !errors.As(err, &refused), refused.StatusCode >= 500, refused.StatusCode == http.StatusTooManyRequests, refused.StatusCode == http.StatusRequestTimeout:
 		return temporary{err}
+	case refused.StatusCode == http.StatusNotFound && refused.XMLName.Local == "" && refused.RequestID == "":
+		return temporary{errNoS3}
 	case refused.StatusCode == http.StatusNotFound && meansNoFile(refused):
 		return fmt.Errorf("%w: %w", fs.ErrNotExist, err)
 	case refused.StatusCode == http.StatusRequestedRangeNotSatisfiable:

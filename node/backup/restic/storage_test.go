@@ -9,6 +9,8 @@ import (
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -400,4 +402,32 @@ func TestInterruptionLeavesNoLock(t *testing.T) {
 			t.Error(left, err)
 		}
 	})
+}
+
+// A proxy may answer with 404 while the server behind it restarts. Prune would take a snapshot for gone, and delete its data.
+func TestProxyWithoutItsServerIsNoMissingFile(t *testing.T) {
+	server, _, _, _ := splitS3(restictest.S3(t))
+	var away atomic.Value // the path whose next request does not reach the server
+	away.Store("")
+	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: server.Scheme, Host: server.Host})
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if away.CompareAndSwap(r.URL.Path, "") {
+			http.NotFound(w, r)
+			return
+		}
+		forward.ServeHTTP(w, r)
+	}))
+	defer proxy.Close()
+	s, err := S3("s3:"+proxy.URL+"/bucket", &S3Keys{ID: restictest.S3ID, Secret: restictest.S3Secret})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	r, files := create(t, s), map[string][]byte{"new": []byte("data")}
+	old, last := mustBackup(t, r, map[string][]byte{"old": nil}), mustBackup(t, r, files)
+	away.Store("/bucket/snapshots/" + last.ID.String())
+	if err := r.Prune(t.Context(), []Snapshot{old}); err != nil {
+		t.Error(err)
+	}
+	check(t, reopen(t, s), last, files)
 }
