@@ -57,7 +57,8 @@ func SFTP(address string) (Storage, error) {
 	if dir == "" || !sshName.MatchString(host) || user != "" && !sshName.MatchString(user) {
 		return nil, errors.New("it is not like sftp:USER@HOST:/PATH")
 	}
-	args := []string{"-o", "BatchMode=yes", "-o", "StrictHostKeyChecking=yes", "-o", "ConnectTimeout=15", "-o", "ServerAliveInterval=15"}
+	args := []string{"-o", "BatchMode=yes", "-o", "StrictHostKeyChecking=yes", "-o", "ConnectTimeout=15", "-o", "ServerAliveInterval=15",
+		"-o", "ControlMaster=no"} // nobody must rely on a connection that is killed
 	if user != "" {
 		args = append(args, "-l", user)
 	}
@@ -72,6 +73,7 @@ type sshConn struct {
 	*sftp.Client
 	cmd  *exec.Cmd
 	said LastWords
+	kill func() // ends it and its children, and all calls
 }
 
 // LastWords keeps the last 1,000 bytes of what is written, for errors.
@@ -90,6 +92,7 @@ func (l *LastWords) String() string { return strings.Join(strings.Fields(string(
 func dialSSH(ctx context.Context, args []string) (*sshConn, error) {
 	c := &sshConn{cmd: exec.Command("ssh", args...)}
 	c.cmd.Stderr, c.cmd.WaitDelay = &c.said, time.Second
+	c.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	in, err := c.cmd.StdinPipe()
 	if err != nil {
 		return nil, err
@@ -101,14 +104,16 @@ func dialSSH(ctx context.Context, args []string) (*sshConn, error) {
 	if err := c.cmd.Start(); err != nil {
 		return nil, err
 	}
+	c.kill = sync.OnceFunc(func() { // after Wait the number may be another's
+		_ = syscall.Kill(-c.cmd.Process.Pid, syscall.SIGKILL) // also the ssh for a jump host
+		_, _ = in.Close(), out.Close()                        // an ssh that shares its connection has the other ends, too
+	})
 	defer context.AfterFunc(ctx, c.kill)()
 	if c.Client, err = sftp.NewClientPipe(out, in, sftp.UseConcurrentWrites(true)); err != nil {
 		return nil, fmt.Errorf("ssh has not connected: %s", cmp.Or(c.end(), err.Error()))
 	}
 	return c, nil
 }
-
-func (c *sshConn) kill() { _ = c.cmd.Process.Kill() }
 
 // end ends the program, and returns what it has reported.
 func (c *sshConn) end() string {

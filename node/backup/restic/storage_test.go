@@ -225,7 +225,7 @@ func TestAddressesOfSFTP(t *testing.T) {
 			continue
 		}
 		d := s.(*remote).Storage.(*sshDir)
-		if got := strings.Join(append(d.args[8:], d.dir), " "); got != want {
+		if got := strings.Join(append(d.args[10:], d.dir), " "); got != want {
 			t.Errorf("%s: %s, want %s", address, got, want)
 		}
 	}
@@ -430,4 +430,40 @@ func TestProxyWithoutItsServerIsNoMissingFile(t *testing.T) {
 		t.Error(err)
 	}
 	check(t, reopen(t, s), last, files)
+}
+
+// ssh starts another one for a jump host, and gives its pipes to the one that shares a connection (ControlMaster). Neither
+// ends by itself while the server is silent.
+func TestInterruptionWaitsForNoOtherSSH(t *testing.T) {
+	dir := t.TempDir()
+	script := "#!/bin/sh\ncd " + dir + "\nsetsid sleep 20 &\nshared=$!\nsleep 20 &\necho $shared $! >new\nmv new pids\nwait\n"
+	if err := os.WriteFile(dir+"/ssh", []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	s, err := SFTP("sftp:host:/b")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var listing errgroup.Group
+	listing.Go(func() error { defer cancel(); _, err := s.List(ctx, "."); return err })
+	var shared, jump int
+	for ; jump == 0 && ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
+		pids, _ := os.ReadFile(dir + "/pids") // perhaps not yet
+		_, _ = fmt.Sscan(string(pids), &shared, &jump)
+	}
+	cancel()
+	began := time.Now()
+	if err := listing.Wait(); err == nil || jump == 0 || time.Since(began) > 10*time.Second {
+		t.Fatalf("after %s: %v", time.Since(began), err)
+	}
+	if left, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", jump)); len(left) > 0 {
+		t.Error("the program for the jump host is left")
+	}
+	if err := syscall.Kill(shared, syscall.SIGKILL); err != nil {
+		t.Error("the user's shared connection was ended:", err)
+	}
 }
