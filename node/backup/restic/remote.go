@@ -38,7 +38,7 @@ func (r *remote) try(ctx context.Context, call func(context.Context) error) erro
 			r.answered.Store(true)
 			return err
 		}
-		if !r.answered.Load() || pause > lastPause || sleep.For(ctx, pause) != nil {
+		if !r.answered.Load() && !fromS3(err) || pause > lastPause || sleep.For(ctx, pause) != nil {
 			return err
 		}
 	}

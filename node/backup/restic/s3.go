@@ -128,7 +128,8 @@ func s3Error(err error) error {
 		return nil
 	case errors.As(err, &refused) && meansFull(refused):
 		return fmt.Errorf("%w: %w", syscall.ENOSPC, err)
-	case !errors.As(err, &refused), refused.StatusCode >= 500, refused.StatusCode == http.StatusTooManyRequests, refused.StatusCode == http.StatusRequestTimeout:
+	case !errors.As(err, &refused), refused.StatusCode >= 500, refused.StatusCode == http.StatusTooManyRequests, refused.StatusCode == http.StatusRequestTimeout,
+		refused.Code == "RequestTimeout": // Amazon has status 400 for that
 		return temporary{err}
 	case refused.StatusCode == http.StatusNotFound && refused.XMLName.Local == "" && refused.RequestID == "":
 		return temporary{errNoS3}
@@ -139,6 +140,9 @@ func s3Error(err error) error {
 	}
 	return err
 }
+
+// fromS3 reports whether an error is the answer of a server.
+func fromS3(err error) bool { return errors.As(err, new(minio.ErrorResponse)) }
 
 // meansNoFile reports whether status 404 is about the file. It also comes for a missing bucket, and from versitygw 1.8.0 for
 // an unknown access key. The client gives an answer without a body the code NoSuchKey.

@@ -467,3 +467,25 @@ func TestInterruptionWaitsForNoOtherSSH(t *testing.T) {
 		t.Error("the user's shared connection was ended:", err)
 	}
 }
+
+// A server that asks for patience has the right address. Amazon ends an upload that pauses with status 400.
+func TestBusyBucketIsAskedAgain(t *testing.T) {
+	for code, status := range map[string]int{"SlowDown": http.StatusServiceUnavailable, "RequestTimeout": http.StatusBadRequest} {
+		var asked atomic.Bool
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			if !asked.Swap(true) {
+				w.WriteHeader(status)
+				fmt.Fprintf(w, "<Error><Code>%s</Code></Error>", code)
+			}
+		}))
+		defer server.Close()
+		s, err := S3("s3:"+server.URL+"/bucket", &S3Keys{ID: "a", Secret: "b", Region: "x"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		if err := s.Save(t.Context(), "x", nil); err != nil {
+			t.Errorf("%s: %v", code, err)
+		}
+	}
+}
