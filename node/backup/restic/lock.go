@@ -51,6 +51,9 @@ func (r *Repository) Locked(ctx context.Context, exclusive bool, fn func(context
 	}
 	id, err := r.putLock(ctx, exclusive)
 	if err != nil {
+		if ctx.Err() != nil { // a server may have stored it
+			r.removeLock(ctx, id, unlockTime)
+		}
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)

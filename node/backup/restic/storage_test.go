@@ -489,3 +489,21 @@ func TestBusyBucketIsAskedAgain(t *testing.T) {
 		}
 	}
 }
+
+// The server may have stored a lock whose answer is not awaited. Other masters do not know that it is abandoned.
+func TestInterruptionLeavesNoLockOnAServer(t *testing.T) {
+	d := Dir(t.TempDir())
+	r := create(t, d)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	r.storage = &remote{Storage: &calls{load: d.Load, list: d.List, remove: d.Remove, save: func(ctx context.Context, name string, data []byte) error {
+		defer cancel()
+		return errors.Join(d.Save(ctx, name, data), temporary{context.Canceled})
+	}}}
+	if err := r.Locked(ctx, true, context.Cause); !errors.Is(err, context.Canceled) {
+		t.Error(err)
+	}
+	if left, err := d.List(t.Context(), lockDir); err != nil || len(left) > 0 {
+		t.Error(left, err)
+	}
+}
