@@ -225,7 +225,7 @@ func (s *sshDir) List(ctx context.Context, dir string) (out []Entry, err error) 
 				return err
 			}
 			if !walk.Stat().IsDir() {
-				out = append(out, Entry{Name: strings.TrimPrefix(walk.Path(), s.dir+"/"), Size: walk.Stat().Size()})
+				out = append(out, Entry{Name: strings.TrimPrefix(walk.Path(), strings.TrimSuffix(s.dir, "/")+"/"), Size: walk.Stat().Size()})
 			}
 		}
 		return nil

@@ -507,3 +507,19 @@ func TestInterruptionLeavesNoLockOnAServer(t *testing.T) {
 		t.Error(left, err)
 	}
 }
+
+// An account that is confined to its directory has the repository at /.
+func TestRootOfAServerAsRepository(t *testing.T) {
+	login, dir, _ := strings.Cut(restictest.SSH(t), "/")
+	s, err := SFTP(login + "/")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	if err := s.Save(t.Context(), dir+"/x", nil); err != nil {
+		t.Fatal(err)
+	}
+	if list, err := s.List(t.Context(), dir); err != nil || !slices.Equal(list, []Entry{{Name: dir + "/x"}}) {
+		t.Errorf("%v, %v", list, err)
+	}
+}
