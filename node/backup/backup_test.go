@@ -1024,3 +1024,12 @@ func TestBucketWithAPrivateCA(t *testing.T) {
 		}
 	}
 }
+
+// Errors end up in journals and in the mails of cron.
+func TestPasswordInAnAddressIsNotRepeated(t *testing.T) {
+	for _, address := range []string{"sftp://me:hunter2@host/b", "sftp:me:hunter2@host:/b", "s3:https://id:hunter2@host/b"} {
+		if _, err := (Place{Repository: address}).storage(quiet); err == nil || strings.Contains(err.Error(), "hunter2") {
+			t.Error(err)
+		}
+	}
+}

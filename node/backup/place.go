@@ -49,7 +49,11 @@ func (p Place) storage(report func(string)) (restic.Storage, error) {
 		err = errors.New("it is neither an address nor the whole path of a directory")
 	}
 	if err != nil {
-		return nil, model.Errorf(model.CodeInvalid, "backups cannot be in %s", p.Repository).Because("%v", err).
+		where := "in " + p.Repository
+		if IsAddress(p.Repository) { // it may have a password
+			where = "at that address"
+		}
+		return nil, model.Errorf(model.CodeInvalid, "backups cannot be %s", where).Because("%v", err).
 			Try("such as /mnt/backup, s3:https://s3.example.org/BUCKET/cluster or sftp:USER@HOST:/srv/backup")
 	}
 	return restic.ReportSlow(storage, func(waited time.Duration) {
