@@ -1033,3 +1033,19 @@ func TestPasswordInAnAddressIsNotRepeated(t *testing.T) {
 		}
 	}
 }
+
+// The advice to log in does not help with a server that has let us in.
+func TestRefusalOfAServerHasAdvice(t *testing.T) {
+	login, _, _ := strings.Cut(restictest.SSH(t), "/")
+	disk := needs.Disk(t, "1m")
+	if err := syscall.Mount("", disk, "", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""); err != nil {
+		t.Fatal(err)
+	}
+	m := newMaster(t, "m")
+	for address, want := range map[string]string{login + disk: "read-only", restictest.S3(t): "expired"} {
+		at := Place{Repository: address, Password: "correct horse", S3: &restic.S3Keys{ID: restictest.S3ID, Secret: "wrong"}}
+		if _, err := m.Create(t.Context(), at, 0, quiet); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%v, want %q", err, want)
+		}
+	}
+}

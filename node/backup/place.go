@@ -118,10 +118,17 @@ func (p Place) explain(err error) error {
 		return model.Errorf(model.CodeNotFound, "%s does not exist", p.Repository).Because("%v", err).Try("create the directory, or mount what should be there; a path without a host is one of the master that runs the command")
 	}
 	out := model.Errorf(model.CodeUnavailable, "the backups in %s cannot be used", p.Repository).Because("%v", err)
-	if strings.HasPrefix(p.Repository, sftp) {
+	switch overSSH := strings.HasPrefix(p.Repository, sftp); {
+	case overSSH && restic.Unreachable(err):
 		out = out.Try("see whether the server runs, and log in once as root on this master with the program ssh, which must know the host and have a key without a passphrase")
-	} else if errors.As(err, new(x509.UnknownAuthorityError)) {
+	case overSSH:
+		out = out.Try("see on the server whether the user may read and write there, has quota left, and the disk is not read-only")
+	case errors.As(err, new(x509.UnknownAuthorityError)):
 		out = out.Try("if the server has a private CA, set AWS_CA_BUNDLE to the file with its certificate, where you set the credentials")
+	case restic.Unreachable(err):
+		out = out.Try("see whether the address is right and the server runs, and repeat the command")
+	case strings.HasPrefix(p.Repository, s3):
+		out = out.Try("see whether the bucket exists, and whether the credentials are right, have not expired, and may list, read, write and delete in it")
 	}
 	return out
 }

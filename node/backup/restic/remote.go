@@ -29,6 +29,9 @@ type temporary struct{ error }
 
 func (t temporary) Unwrap() error { return t.error }
 
+// Unreachable reports whether a server has failed to answer or was overloaded, and has not refused a call.
+func Unreachable(err error) bool { return errors.As(err, new(temporary)) }
+
 func (r *remote) try(ctx context.Context, call func(context.Context) error) error {
 	for pause := firstPause; ; pause *= 2 {
 		once, cancel := context.WithTimeout(ctx, callTimeout)
