@@ -46,6 +46,27 @@ func TestFollowingWhatAnotherHostAppends(t *testing.T) {
 	}
 }
 
+// The limit is that of any file here; a full volume refuses the same requests.
+func TestFollowingAnotherHostAfterARefusedChange(t *testing.T) {
+	const tooLarge = 1 << 50
+	cached, other := cachedAndOther(t)
+	got := make([]byte, 100)
+	for name, grow := range map[string]func() error{
+		"write":     func() error { _, err := cached.WriteAt([]byte("x"), tooLarge); return err },
+		"truncate":  func() error { return cached.Truncate(tooLarge) },
+		"fallocate": func() error { return unix.Fallocate(int(cached.Fd()), 0, 0, tooLarge) },
+	} {
+		for range 100 {
+			wantErr(t, grow(), unix.EFBIG)
+			_, err := other.WriteString("line\n")
+			must(t, err)
+			if n, err := cached.Read(got); string(got[:n]) != "line\n" {
+				t.Fatalf("after a refused %s the line is %q, %v", name, got[:n], err)
+			}
+		}
+	}
+}
+
 // spin waits more exactly than a sleep.
 func spin(d time.Duration) {
 	for begun := time.Now(); time.Since(begun) < d; {

@@ -243,7 +243,7 @@ func (fs *fileSystem) rootAttr() (proto.Attr, error) {
 	return a, err
 }
 
-func (fs *fileSystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
+func (fs *fileSystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) (st fuse.Status) {
 	fs.mu.Lock()
 	n := fs.nodes[in.NodeId]
 	var fh []byte
@@ -266,7 +266,7 @@ func (fs *fileSystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *f
 		}
 	}
 	if in.Valid&fuse.FATTR_SIZE != 0 {
-		defer fs.resized(fs.resizing(in.NodeId, in.Size, true))
+		defer fs.resized(fs.resizing(in.NodeId, in.Size, true), &st)
 	}
 	a, err := fs.c.Setattr(by, fh, f, set)
 	if err != nil {

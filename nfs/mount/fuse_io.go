@@ -147,7 +147,7 @@ func (fs *fileSystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) 
 	return n, fuse.OK
 }
 
-func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
+func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (n uint32, st fuse.Status) {
 	h := fs.get(in.Fh)
 	if h == nil || h.f == nil {
 		return 0, fuse.Status(syscall.EBADF)
@@ -164,7 +164,7 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 			return 0, status(err)
 		}
 	}
-	defer fs.resized(fs.resizing(h.ino, in.Offset+uint64(len(data)), false))
+	defer fs.resized(fs.resizing(h.ino, in.Offset+uint64(len(data)), false), &st)
 	var err error
 	paged := in.WriteFlags&fuse.WRITE_CACHE != 0
 	if !paged && in.Flags&syscall.O_APPEND != 0 {

@@ -4,6 +4,8 @@ import (
 	"math"
 
 	"appliance/nfs/proto"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
 // If another host makes a cached file longer, the kernel still has zeros after the old end. And it misses the new size if
@@ -16,26 +18,35 @@ type knownSize struct {
 	changed  uint64 // fileSystem.changes after the last one
 }
 
+// sizeChange is a request that may change the size of a file, see resizing.
+type sizeChange struct {
+	of  *knownSize
+	end uint64
+	cut bool
+}
+
 // resizing is called before a request that may make a file end at end, or later unless cut. resized must follow.
-func (fs *fileSystem) resizing(ino, end uint64, cut bool) *knownSize {
+func (fs *fileSystem) resizing(ino, end uint64, cut bool) sizeChange {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	n := fs.nodes[ino]
 	if n == nil {
-		return new(knownSize)
+		return sizeChange{of: new(knownSize)}
 	}
-	if n.size.changing++; cut || end > n.size.bytes {
-		n.size.bytes = end
-	}
-	if cut {
+	if n.size.changing++; cut {
 		n.data.noWrite()
 	}
-	return &n.size
+	return sizeChange{&n.size, end, cut}
 }
 
-func (fs *fileSystem) resized(s *knownSize) {
+// resized is called before the reply. After an error, as on a full volume, the kernel keeps its size.
+func (fs *fileSystem) resized(c sizeChange, reply *fuse.Status) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
+	s := c.of
+	if *reply == fuse.OK && (c.cut || c.end > s.bytes) {
+		s.bytes = c.end
+	}
 	s.changing--
 	s.changed = fs.changes.Add(1)
 }

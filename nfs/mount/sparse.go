@@ -15,7 +15,7 @@ const punchHole = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
 
 // Fallocate makes holes, and does what posix_fallocate(3) needs. With musl, as in Alpine, that fails otherwise. The kernel has
 // locked the inode.
-func (fs *fileSystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
+func (fs *fileSystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) (st fuse.Status) {
 	h := fs.get(in.Fh)
 	switch {
 	case h == nil || h.f == nil:
@@ -33,7 +33,7 @@ func (fs *fileSystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fu
 	if in.Mode == punchHole {
 		return status(fs.punch(by, h, in.Offset, in.Length))
 	}
-	defer fs.resized(fs.resizing(h.ino, in.Offset+in.Length, false))
+	defer fs.resized(fs.resizing(h.ino, in.Offset+in.Length, false), &st)
 	return status(h.f.Allocate(by, in.Offset, in.Length))
 }
 
