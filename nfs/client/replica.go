@@ -55,6 +55,9 @@ func (d *delegation) setattr(by Caller, fh []byte, set proto.SetAttr) (proto.Att
 }
 
 func (d *delegation) lookup(by Caller, dir []byte, name string) (proto.Attr, error) {
+	if len(name) > proto.MaxName {
+		return proto.Attr{}, syscall.ENAMETOOLONG
+	}
 	a, _, err := d.tree.Lookup(inode(dir), name)
 	return d.attr(by, a), err
 }

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -393,4 +394,11 @@ func TestTargetBehindASymbolicLink(t *testing.T) {
 	if _, err := os.Stat(s.Target + "/f"); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("after the unmount: %v", err)
 	}
+}
+
+func TestLookupOfTooLongAName(t *testing.T) {
+	aloneAndShared(t, func(t *testing.T, dir string) {
+		_, err := os.Lstat(dir + "/" + strings.Repeat("n", 256))
+		wantErr(t, err, unix.ENAMETOOLONG)
+	})
 }
