@@ -63,7 +63,7 @@ func (r *Repository) prune(ctx context.Context, remove []Snapshot, share float64
 // used returns the pieces that the snapshots need, except some. It reads the index again, since others may have
 // added to it.
 func (r *Repository) used(ctx context.Context, except []Snapshot) (map[ID]bool, error) {
-	snapshots, err := r.Snapshots(ctx)
+	snapshots, err := r.snapshots(ctx, true)
 	if err != nil {
 		return nil, err
 	}

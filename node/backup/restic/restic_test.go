@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -373,6 +374,29 @@ func TestPruneRefusesWithoutAPartOfTheIndex(t *testing.T) {
 	if err := r.Prune(t.Context(), nil); !errors.Is(err, ErrDamaged) || !slices.Equal(files(t, d), before) {
 		t.Errorf("%v are left of %v: %v", files(t, d), before, err)
 	}
+}
+
+// hiding denies that it has a file, as a server or a cache may.
+type hiding struct {
+	Storage
+	name string
+}
+
+func (h hiding) Load(ctx context.Context, name string, offset, length int64) ([]byte, error) {
+	if name == h.name {
+		return nil, fs.ErrNotExist
+	}
+	return h.Storage.Load(ctx, name, offset, length)
+}
+
+func TestPruneRefusesWithoutASnapshotThatIsListed(t *testing.T) {
+	d, want := Dir(t.TempDir()), map[string][]byte{"new": []byte("data")}
+	r := create(t, d)
+	old, last := mustBackup(t, r, map[string][]byte{"old": nil}), mustBackup(t, r, want)
+	if err := reopen(t, hiding{d, snapshotDir + "/" + last.ID.String()}).Prune(t.Context(), []Snapshot{old}); err == nil {
+		t.Error("no error")
+	}
+	check(t, reopen(t, d), last, want)
 }
 
 // noPacks is a Storage that has room for an index at most.

@@ -115,6 +115,11 @@ func (r *Repository) saveTree(ctx context.Context, at time.Time, files map[strin
 
 // Snapshots returns all snapshots, the oldest first. If files are damaged, it returns the others with ErrDamaged.
 func (r *Repository) Snapshots(ctx context.Context) ([]Snapshot, error) {
+	return r.snapshots(ctx, false)
+}
+
+// snapshots is Snapshots. With the exclusive lock nobody else removes one, so it is an error if one is listed and missing.
+func (r *Repository) snapshots(ctx context.Context, exclusive bool) ([]Snapshot, error) {
 	files, err := r.storage.List(ctx, snapshotDir)
 	if err != nil {
 		return nil, err
@@ -128,6 +133,8 @@ func (r *Repository) Snapshots(ctx context.Context) ([]Snapshot, error) {
 		}
 		s := Snapshot{}
 		switch err := r.loadDocument(ctx, f.Name, &s); {
+		case errors.Is(err, fs.ErrNotExist) && exclusive:
+			return nil, fmt.Errorf("%s is listed, but cannot be read: %v", f.Name, err)
 		case errors.Is(err, fs.ErrNotExist): // removed meanwhile
 		case errors.Is(err, ErrDamaged):
 			damage = fmt.Errorf("%w (delete that file)", err)
