@@ -31,7 +31,7 @@ type chunk struct {
 	sum       [sha256.Size]byte
 }
 
-// Chunks of zeros, which are most of a sparse file, are neither hashed nor sent.
+// Chunks of zeros, as in small holes, are neither hashed nor sent.
 var (
 	zeros    [chunkSize]byte
 	zerosSum = sync.OnceValue(func() [sha256.Size]byte { return sha256.Sum256(zeros[:]) })
@@ -66,10 +66,10 @@ type comparer struct {
 	data  []byte
 }
 
-// add sends a data file, except for its last chunks, which wait for more.
-func (s *comparer) add(ino store.Ino, size int64, r io.Reader) error {
-	for off := uint64(0); off < uint64(size); off += chunkSize {
-		c := chunk{ino: ino, off: off, size: min(uint64(size)-off, chunkSize)}
+// add sends a range of a data file, except for its last chunks, which wait for more.
+func (s *comparer) add(ino store.Ino, from, to uint64, r io.Reader) error {
+	for off := from; off < to; off += chunkSize {
+		c := chunk{ino: ino, off: off, size: min(to-off, chunkSize)}
 		if len(s.ends) == maxChunks || len(s.data)+int(c.size) > maxBatch {
 			if err := s.flush(); err != nil {
 				return err
@@ -205,7 +205,7 @@ func has(f *os.File, c chunk, data []byte) bool {
 	return n == len(data) && (err == nil || err == io.EOF) && sumOf(data) == c.sum
 }
 
-// put appends a chunk to its file.
+// put appends a chunk to its file. What is left out before it is a hole.
 func (a *assembly) put(c chunk, data []byte, there bool) (err error) {
 	if a.file == nil || a.ino != c.ino {
 		if err := a.finish(); err != nil {
@@ -216,10 +216,15 @@ func (a *assembly) put(c chunk, data []byte, there bool) (err error) {
 		}
 		a.ino, a.size = c.ino, 0
 	}
-	if c.off != a.size || a.size%chunkSize != 0 {
+	if c.off < a.size || c.off%chunkSize != 0 || a.size%chunkSize != 0 {
 		return fmt.Errorf("the chunk at %d of file %d follows %d bytes", c.off, c.ino, a.size)
 	}
-	a.size += c.size
+	if c.off > a.size {
+		if err := a.file.PutHole(c.off); err != nil {
+			return err
+		}
+	}
+	a.size = c.off + c.size
 	return a.file.Put(data, there)
 }
 

@@ -2,7 +2,9 @@ package copies
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -132,6 +134,50 @@ func TestReturningCopyGetsWhatHasChanged(t *testing.T) {
 		if !bytes.Equal(got, want[i]) {
 			t.Errorf("file %d differs", i)
 		}
+	}
+}
+
+// An interrupted attempt may have left data where a hole is by now, and the right data after it.
+func TestNewCopyOfASparseFile(t *testing.T) {
+	for _, compare := range []bool{false, true} {
+		t.Run(fmt.Sprint("compare ", compare), func(t *testing.T) {
+			c := newCluster(t)
+			v, file := c.take("a")
+			defer v.Close()
+			must := func(_ any, err error) {
+				t.Helper()
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+			a, _, err := v.Create(store.Root, "f", store.Record{Kind: proto.Reg, Set: proto.SetAttr{Mode: 0o644}})
+			must(nil, err)
+			const gone, kept, far = 3 << 20, 6 << 20, 1 << 40
+			data, none := bytes.Repeat([]byte("x"), chunkSize), make([]byte, chunkSize)
+			must(v.Write(a.Ino, kept, data, true, store.Origin{}))
+			must(v.Write(a.Ino, far, data, true, store.Origin{}))
+			left, err := store.CreateData(filepath.Join(c.copies["b"].beside(".new-"), "store"), a.Ino)
+			must(nil, err)
+			must(nil, errors.Join(left.PutHole(gone), left.Put(data, false), left.PutHole(kept), left.Put(data, false), left.Close()))
+
+			p, err := Lead(Config{Dial: c.dial("a"), Record: c.record("a"), Late: time.Second, Compare: func() bool { return compare }, Log: slog.New(slog.DiscardHandler)}, v, file, 1, nil, time.Time{})
+			must(nil, err)
+			defer p.Close()
+			p.Want([]string{"b"})
+			c.complete(1)
+			p.Close()
+			c.lose("b")
+			c.running.Wait()
+			copied, _, err := c.copies["b"].Take()
+			must(nil, err)
+			defer copied.Close()
+			for at, want := range map[uint64][]byte{0: none, gone: none, kept: data, far - chunkSize: none, far: data} {
+				got := make([]byte, chunkSize)
+				if n, _, _, err := copied.Read(a.Ino, at, got); err != nil || !bytes.Equal(got[:n], want) {
+					t.Errorf("it differs at %d: %v", at, err)
+				}
+			}
+		})
 	}
 }
 

@@ -55,7 +55,7 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 			return errors.New("the log was just deleted, or is damaged")
 		}
 		p.Log.Info("making a new copy of a volume", "node", node)
-		if err = sendAll(c, node, v, file, p.Compare != nil && p.Compare()); err == nil {
+		if err = sendAll(c, store.Receiver{Node: node, Dense: p.Dense != nil && p.Dense()}, v, file, p.Compare != nil && p.Compare()); err == nil {
 			err = p.readAnswer(l) // it reads no records before it has synced all files; nobody else has the link yet
 		}
 		if err != nil {
@@ -241,11 +241,11 @@ func (p *Primary) count(ctx context.Context, l *link) error {
 }
 
 // sendAll sends a new copy; if compare is true, only the data that the other side does not have.
-func sendAll(w io.ReadWriter, node string, v *store.Volume, file []byte, compare bool) error {
+func sendAll(w io.ReadWriter, to store.Receiver, v *store.Volume, file []byte, compare bool) error {
 	data := &comparer{to: w}
 	put := func(name string, size int64, r io.Reader) error {
-		if ino, ok := store.DataOf(name); ok && compare {
-			return data.add(ino, size, r)
+		if ino, off, ok := store.DataOf(name); ok && compare {
+			return data.add(ino, off, off+uint64(size), r)
 		}
 		if err := data.flush(); err != nil {
 			return err
@@ -261,7 +261,7 @@ func sendAll(w io.ReadWriter, node string, v *store.Volume, file []byte, compare
 	if err := put(volumeFile, int64(len(file)), bytes.NewReader(file)); err != nil {
 		return err
 	}
-	if err := v.BackupFor(node, put); err != nil {
+	if err := v.Backup(to, put); err != nil {
 		return err
 	}
 	_, err := w.Write([]byte{endMessage})

@@ -46,6 +46,8 @@ type Config struct {
 	Record func(ctx context.Context, inSync []string) error
 	// Compare reports whether all nodes know chunks: then a new copy gets only data that it does not have. nil: no.
 	Compare func() bool
+	// Dense reports whether a node may need zeros for all holes; see store.Receiver. nil: no.
+	Dense func() bool
 	Late    time.Duration // 0: DefaultLate
 	Log     *slog.Logger
 }

@@ -24,7 +24,7 @@ const confirmTime = 10 * time.Second
 
 // Backup copies a volume while it is in use; see store.Volume.Backup. The copy has all changes that any master has acknowledged
 // before the call. ctx only ends the wait for that to be certain.
-func (s *Server) Backup(ctx context.Context, name string, put store.Part) error {
+func (s *Server) Backup(ctx context.Context, name string, to store.Receiver, put store.Part) error {
 	x, err := s.export(name)
 	if err != nil {
 		return err
@@ -36,7 +36,7 @@ func (s *Server) Backup(ctx context.Context, name string, put store.Part) error 
 			return fmt.Errorf("the other copies of volume %s do not answer, so another master may serve it: %w", name, err)
 		}
 	}
-	if err := x.vol.Backup(put); err != nil {
+	if err := x.vol.Backup(to, put); err != nil {
 		return fmt.Errorf("copy volume %s: %w", name, err)
 	}
 	options, err := json.Marshal(x.vo)

@@ -8,6 +8,7 @@ import (
 
 	nfsclient "appliance/nfs/client"
 	"appliance/nfs/proto"
+	"appliance/nfs/store"
 )
 
 // A volume is copied while a client holds a lock in it. The copy has its content and options, and does not wait for
@@ -26,7 +27,7 @@ func TestRestoreFromABackup(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.Backup(t.Context(), "v", func(part string, size int64, in io.Reader) error {
+		if err := s.Backup(t.Context(), "v", store.Receiver{}, func(part string, size int64, in io.Reader) error {
 			if parts--; parts < 0 {
 				_, err := io.Copy(io.Discard, in)
 				return err

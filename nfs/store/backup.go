@@ -13,13 +13,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
 
 	"appliance/nfs/buffer"
 	"appliance/nfs/proto"
+
+	"golang.org/x/sys/unix"
 )
 
 // Part receives one file of a backup. It must read size bytes from r before it returns.
@@ -27,6 +28,14 @@ type Part func(name string, size int64, r io.Reader) error
 
 // errOutrun ends a backup that would fill the disk.
 var errOutrun = errors.New("the volume changes faster than it can be copied: the log of these changes would fill the disk; try again when it is used less")
+
+// Receiver says who gets a backup.
+type Receiver struct {
+	// Node is set if the backup will replace the copy of that node. Backup fails if that may have a block which is damaged here.
+	Node string
+	// Dense is for releases that need each data file as one part, with zeros for its holes.
+	Dense bool
+}
 
 // Backup copies the volume while it is in use. The copy has the state of one moment shortly before
 // Backup returns: every change up to it, and none after it.
@@ -36,11 +45,9 @@ var errOutrun = errors.New("the volume changes faster than it can be copied: the
 // So Open makes the volume from the copy as it does after a crash. Until Backup returns, the log is
 // kept. Blocks that are damaged and cannot be repaired are damaged in the copy, too. Damage in the log is an
 // error, see ReadLog.
-func (v *Volume) Backup(put Part) error { return v.BackupFor("", put) }
-
-// BackupFor is Backup for a new copy, which will replace the old one of a node. It fails if that may have a block which
-// is damaged here.
-func (v *Volume) BackupFor(node string, put Part) error {
+//
+// Large holes are left out. Each data file has a part from its beginning on, and after that one for what follows each such hole.
+func (v *Volume) Backup(to Receiver, put Part) error {
 	table, sizes, h := v.hold()
 	defer h.Release()
 	head := snapshotHead(table)
@@ -49,8 +56,8 @@ func (v *Volume) BackupFor(node string, put Part) error {
 	}
 	var lost []byte
 	for _, ino := range slices.Sorted(maps.Keys(sizes)) {
-		r := &dataReader{v: v, ino: ino, left: sizes[ino], receiver: node}
-		if err := put(dataName(ino), int64(r.left), r); err != nil {
+		r := &dataReader{v: v, ino: ino, receiver: to.Node}
+		if err := r.putRuns(put, sizes[ino], to.Dense); err != nil {
 			return err
 		}
 		for _, l := range r.lost {
@@ -132,7 +139,7 @@ type dataReader struct {
 	off  uint64
 	left uint64
 
-	receiver string       // see BackupFor
+	receiver string       // see Receiver
 	lost     []blockRange // that could not be repaired
 	late     int          // failed attempts to repair that have waited for a node in vain
 }
@@ -141,6 +148,25 @@ type blockRange struct{ from, to uint64 }
 
 // maxLost limits the ranges of a file. The last one may include blocks that are not damaged.
 const maxLost = 256
+
+// putRuns copies the first size bytes of the file, without large holes unless dense.
+func (r *dataReader) putRuns(put Part, size uint64, dense bool) (err error) {
+	defer r.v.files.forget(r.ino)
+	for from := uint64(0); from < size; {
+		to, next := size, size
+		if !dense {
+			if to, next, err = r.v.runEnd(r.ino, from, size); err != nil {
+				return err
+			}
+		}
+		r.off, r.left = from, to-from
+		if err := put(dataName(r.ino, from), int64(r.left), r); err != nil {
+			return err
+		}
+		from = next
+	}
+	return nil
+}
 
 func (r *dataReader) Read(buf []byte) (int, error) {
 	if r.left == 0 {
@@ -158,9 +184,7 @@ func (r *dataReader) Read(buf []byte) (int, error) {
 		return 0, err
 	}
 	r.off += uint64(len(buf))
-	if r.left -= uint64(len(buf)); r.left == 0 {
-		r.v.files.forget(r.ino)
-	}
+	r.left -= uint64(len(buf))
 	return len(buf), nil
 }
 
@@ -203,13 +227,16 @@ func (r *dataReader) salvage(off uint64, buf []byte) error {
 	return nil
 }
 
-func dataName(ino Ino) string { return "data/" + strconv.FormatUint(uint64(ino), 10) }
+// dataName returns that of the part with a file's data from an offset on: data/INODE, or data/INODE+OFFSET.
+func dataName(ino Ino, off uint64) string {
+	return strings.TrimSuffix(fmt.Sprintf("data/%d+%d", ino, off), "+0")
+}
 
 // RestorePart writes one file of a backup to the directory of a new volume. FinishRestore or
 // FinishCopy must follow the last one.
 func RestorePart(dir, name string, r io.Reader) error {
-	if ino, ok := DataOf(name); ok {
-		return newFiles(dir).restore(ino, r)
+	if ino, off, ok := DataOf(name); ok {
+		return newFiles(dir).restore(ino, off, r)
 	}
 	if name == LostPart {
 		return newFiles(dir).restoreLost(bufio.NewReader(r))
@@ -225,11 +252,15 @@ func RestorePart(dir, name string, r io.Reader) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// restore writes a data file and its checksums.
-func (fs *files) restore(ino Ino, r io.Reader) error {
+// restore writes a part of a data file and its checksums.
+func (fs *files) restore(ino Ino, off uint64, r io.Reader) error {
 	d, err := fs.newData(ino)
 	if err != nil {
 		return err
+	}
+	if off > 0 {
+		d.size = d.had // the end of the previous part
+		err = d.PutHole(off)
 	}
 	buf := buffer.Get(256 * sumBlock)
 	defer buffer.Free(buf)
@@ -302,9 +333,23 @@ func (fs *files) newData(ino Ino) (*NewData, error) {
 
 var zeroBlock [sumBlock]byte
 
+// PutHole appends a hole, up to the beginning of a block. Data of an earlier attempt in it is dropped, with all that follows.
+func (d *NewData) PutHole(to uint64) error {
+	if to < uint64(d.size) || to > maxFileSize || to%sumBlock != 0 || d.size%sumBlock != 0 {
+		return fmt.Errorf("data at %d cannot follow %d bytes of %s", to, d.size, d.data.Name())
+	}
+	old, err := seek(d.data, uint64(d.size), unix.SEEK_DATA, to)
+	if err == nil && old < to {
+		d.had, err = d.size, d.data.Truncate(d.size)
+	}
+	d.size = int64(to)
+	return err
+}
+
 // Put appends data, which must be whole blocks of 4 KiB except at the end of the file. Blocks of zeros become holes.
-// there says that the file has the data at this place already, so that only its checksums are written.
+// there says that an earlier attempt has left the data at this place, so that only its checksums are written.
 func (d *NewData) Put(p []byte, there bool) error {
+	there = there && d.size < d.had // unless PutHole has dropped it
 	var sums []byte
 	from := 0 // p[from:at] is still to be written, with one system call
 	for at := 0; at < len(p); at += sumBlock {
@@ -320,8 +365,8 @@ func (d *NewData) Put(p []byte, there bool) error {
 	if _, err := d.data.WriteAt(p[from:], d.size+int64(from)); err != nil {
 		return err
 	}
+	_, err := d.sums.WriteAt(sums, d.size/sumBlock*sumLen)
 	d.size += int64(len(p))
-	_, err := d.sums.Write(sums)
 	return err
 }
 
@@ -349,11 +394,10 @@ func (d *NewData) Close() error {
 // changes it.
 func OpenData(dir string, ino Ino) (*os.File, error) { return os.Open(newFiles(dir).path(ino)) }
 
-// DataOf returns the inode whose data a part of a backup is.
-func DataOf(part string) (Ino, bool) {
-	number, ok := strings.CutPrefix(part, "data/")
-	ino, err := strconv.ParseUint(number, 10, 64)
-	return Ino(ino), ok && err == nil
+// DataOf returns the inode whose data a part of a backup is, and where in the file that begins: at a multiple of 1 MiB.
+func DataOf(part string) (ino Ino, off uint64, ok bool) {
+	_, _ = fmt.Sscanf(part, "data/%d+%d", &ino, &off) // the offset is optional
+	return ino, off, part == dataName(ino, off)
 }
 
 // FinishCopy must follow the last part of a copy that Receive shall continue. It makes all parts durable.

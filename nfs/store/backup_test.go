@@ -2,6 +2,8 @@ package store
 
 import (
 	"bytes"
+	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -51,7 +53,7 @@ func TestBackupWhileInUse(t *testing.T) {
 		}
 	}
 	dir := filepath.Join(t.TempDir(), "copy")
-	err := v.Backup(func(name string, size int64, r io.Reader) error {
+	err := v.Backup(Receiver{}, func(name string, size int64, r io.Reader) error {
 		if strings.HasPrefix(name, "wal-") {
 			if segs, err := segments(v.dir); err != nil || len(segs) < 3 {
 				t.Errorf("the log was not kept: %v %v", segs, err)
@@ -102,7 +104,7 @@ func TestFailedBackupKeepsNoLog(t *testing.T) {
 	v := open(t, t.TempDir(), Options{})
 	defer v.Close()
 	stop := errors.New("the disk is full")
-	if err := v.Backup(func(string, int64, io.Reader) error { return stop }); err != stop {
+	if err := v.Backup(Receiver{}, func(string, int64, io.Reader) error { return stop }); err != stop {
 		t.Error(err)
 	}
 	if from := v.holds.first(); from != math.MaxUint64 {
@@ -111,7 +113,7 @@ func TestFailedBackupKeepsNoLog(t *testing.T) {
 }
 
 func TestBackupWithUnknownFiles(t *testing.T) {
-	for _, name := range []string{"data/x", "data/../../x", "wal-1/../../x", "/etc/passwd", "volume.json"} {
+	for _, name := range []string{"data/x", "data/2+", "data/2+1", "data/2+-4096", "data/2+8796093022208", "data/2+4096/../x", "data/../../x", "wal-1/../../x", "/etc/passwd", "volume.json"} {
 		if err := RestorePart(t.TempDir(), name, strings.NewReader("x")); err == nil {
 			t.Errorf("%s was written", name)
 		}
@@ -147,7 +149,7 @@ func TestRestoredVolumeBeginsWithItsOwnEpochs(t *testing.T) {
 		t.Fatal(err)
 	}
 	create(t, v, "old")
-	if err := v.Backup(func(name string, size int64, r io.Reader) error { return restorePart(dir, name, size, r) }); err != nil {
+	if err := v.Backup(Receiver{}, func(name string, size int64, r io.Reader) error { return restorePart(dir, name, size, r) }); err != nil {
 		t.Fatal(err)
 	}
 	if err := FinishRestore(dir); err != nil {
@@ -202,7 +204,7 @@ func TestNewDataOverAnEarlierAttempt(t *testing.T) {
 func TestRestoredZerosTakeNoSpace(t *testing.T) {
 	dir, data := t.TempDir(), make([]byte, 4<<20)
 	data[0], data[3<<19], data[len(data)-1] = 1, 2, 3
-	if err := RestorePart(dir, dataName(7), bytes.NewReader(data)); err != nil {
+	if err := RestorePart(dir, dataName(7, 0), bytes.NewReader(data)); err != nil {
 		t.Fatal(err)
 	}
 	var st syscall.Stat_t
@@ -215,7 +217,7 @@ func BenchmarkRestoreLargeFile(b *testing.B) {
 	data := bytes.Repeat([]byte{1}, 128<<20)
 	b.SetBytes(int64(len(data)))
 	for b.Loop() {
-		if err := RestorePart(b.TempDir(), dataName(7), bytes.NewReader(data)); err != nil {
+		if err := RestorePart(b.TempDir(), dataName(7, 0), bytes.NewReader(data)); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -238,11 +240,11 @@ func TestBackupWithDamagedLog(t *testing.T) {
 				}
 				return v.Checkpoint()
 			}
-			if err := v.Backup(part); err == nil || !strings.Contains(err.Error(), "damaged") {
+			if err := v.Backup(Receiver{}, part); err == nil || !strings.Contains(err.Error(), "damaged") {
 				t.Errorf("closed segment %v: the first backup: %v", closed, err)
 			}
 			time.Sleep(2 * checkpointPoll)
-			if err := v.Backup(part); err != nil {
+			if err := v.Backup(Receiver{}, part); err != nil {
 				t.Errorf("closed segment %v: the second backup: %v", closed, err)
 			}
 		})
@@ -257,7 +259,7 @@ func TestBackupHasOnlyTheLogSinceItsBeginning(t *testing.T) {
 		put(t, v, create(t, v, "deleted"), 0, []byte("secret"))
 		unlink(t, v, "deleted")
 		ino, dir := create(t, v, "f"), t.TempDir()
-		err := v.Backup(func(name string, size int64, r io.Reader) error {
+		err := v.Backup(Receiver{}, func(name string, size int64, r io.Reader) error {
 			if busy && name == snapshotName {
 				put(t, v, ino, 0, []byte("meanwhile"))
 			}
@@ -275,6 +277,105 @@ func TestBackupHasOnlyTheLogSinceItsBeginning(t *testing.T) {
 		defer copied.Close()
 		if got := content(t, copied, ino); !bytes.Equal(got, content(t, v, ino)) {
 			t.Errorf("the file has %q", got)
+		}
+	}
+}
+
+// Holes come and go while a backup looks for them.
+func TestBackupOfHolesWhileInUse(t *testing.T) {
+	const size = 12 * runUnit
+	for seed := range uint64(20) {
+		rng := rand.New(rand.NewPCG(seed, 1))
+		v, dir := open(t, t.TempDir(), Options{}), t.TempDir()
+		ino := create(t, v, "f")
+		change := func() {
+			at := rng.Uint64N(size/runUnit)*runUnit + []uint64{0, 1, runUnit / 2, runUnit - 1}[rng.IntN(4)]
+			var err error
+			switch rng.IntN(8) {
+			case 0:
+				resize(t, v, ino, at)
+			case 1:
+				_, err = v.Deallocate(ino, at, runUnit)
+			case 2:
+				err = v.Checkpoint()
+			default:
+				put(t, v, ino, at, fmt.Append(nil, rng.IntN(1000)))
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		for range 8 {
+			change()
+		}
+		dense := seed%4 == 0
+		err := v.Backup(Receiver{Dense: dense}, func(name string, size int64, r io.Reader) error {
+			if dense && strings.Contains(name, "+") {
+				t.Errorf("an earlier release gets %s", name)
+			}
+			if !strings.HasPrefix(name, "wal-") {
+				change()
+				defer change()
+			}
+			return restorePart(dir, name, size, r)
+		})
+		if err := cmp.Or(err, FinishRestore(dir)); err != nil {
+			t.Fatal(seed, err)
+		}
+		copied := open(t, dir, Options{})
+		if !bytes.Equal(content(t, copied, ino), content(t, v, ino)) {
+			t.Errorf("seed %d: the copy differs", seed)
+		}
+		if err := errors.Join(v.Close(), copied.Close()); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// Any app can make such a file at once. Data that the disk has lost looks like a hole, too.
+func TestHolesAreNotRead(t *testing.T) {
+	v := open(t, t.TempDir(), Options{})
+	defer v.Close()
+	ino := create(t, v, "f")
+	const kept, flipped, lost = 5<<30 - 2, 1 << 40, 3 << 40
+	for _, at := range []uint64{kept, flipped, lost} {
+		put(t, v, ino, at, []byte("data"))
+	}
+	resize(t, v, ino, maxFileSize)
+	if err := errors.Join(v.Checkpoint(), os.Truncate(v.files.path(ino), lost-runUnit)); err != nil {
+		t.Fatal(err)
+	}
+	flip(t, v.files.path(ino), flipped)
+
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	err := v.Scrub(ctx, 0)
+	f := v.files.acquire(ino)
+	defer v.files.release(f)
+	if got := v.files.damagedBlocks(f); err != nil || !slices.Equal(got, []uint64{flipped / sumBlock, lost / sumBlock}) {
+		t.Fatalf("the scrub finds %v, %v", got, err)
+	}
+
+	dir, total := t.TempDir(), int64(0)
+	err = v.Backup(Receiver{}, func(name string, size int64, r io.Reader) error {
+		if total += size; total > 8*runUnit {
+			return fmt.Errorf("%d bytes with %s", total, name)
+		}
+		return restorePart(dir, name, size, r)
+	})
+	if err := cmp.Or(err, FinishRestore(dir)); err != nil {
+		t.Fatal(err)
+	}
+	copied, got := open(t, dir, Options{}), make([]byte, 6)
+	defer copied.Close()
+	for at, want := range map[uint64]string{kept - 1: "\x00data\x00", maxFileSize - 6: "\x00\x00\x00\x00\x00\x00"} {
+		if n, _, _, err := copied.Read(ino, at, got); err != nil || string(got[:n]) != want {
+			t.Errorf("at %d: %q, %v", at, got[:n], err)
+		}
+	}
+	for _, at := range []uint64{flipped, lost} {
+		if err := readBlock(copied, ino, at/sumBlock); !isDamage(err) {
+			t.Errorf("at %d: %v", at, err)
 		}
 	}
 }

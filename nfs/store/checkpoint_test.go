@@ -74,7 +74,7 @@ func TestRestOfAReusedSegment(t *testing.T) {
 		t.Fatal("the spare segment has lost disk space", err)
 	}
 	logs := 0
-	err := v.Backup(func(name string, _ int64, r io.Reader) error {
+	err := v.Backup(Receiver{}, func(name string, _ int64, r io.Reader) error {
 		if name == snapshotName {
 			fill([]byte("new"))
 			put(t, v, ino, 0, []byte("newer"))

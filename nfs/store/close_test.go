@@ -39,7 +39,7 @@ func TestClosedVolumeTouchesNoFiles(t *testing.T) {
 // The log that is read after Close may be that of another history.
 func TestBackupOfAClosedVolumeFails(t *testing.T) {
 	v, _, _ := filled(t, t.TempDir())
-	err := v.Backup(func(name string, _ int64, r io.Reader) error {
+	err := v.Backup(Receiver{}, func(name string, _ int64, r io.Reader) error {
 		if strings.HasPrefix(name, "wal-") {
 			v.Close()
 		}

@@ -85,7 +85,7 @@ func (p *pair) connect(t *rapid.T) {
 	if err := os.RemoveAll(p.copyDir); err != nil {
 		t.Fatal(err)
 	}
-	err := p.v.Backup(func(name string, size int64, r io.Reader) error { return RestorePart(p.copyDir, name, r) })
+	err := p.v.Backup(Receiver{}, func(name string, size int64, r io.Reader) error { return RestorePart(p.copyDir, name, r) })
 	if err == nil {
 		err = FinishCopy(p.copyDir)
 	}

@@ -30,7 +30,7 @@ func blocksOf(other *Volume) func(Ino, uint64) iter.Seq[Block] {
 func copyOf(t *testing.T, v *Volume) *Volume {
 	t.Helper()
 	dir := t.TempDir()
-	if err := v.Backup(func(name string, _ int64, r io.Reader) error { return RestorePart(dir, name, r) }); err != nil {
+	if err := v.Backup(Receiver{}, func(name string, _ int64, r io.Reader) error { return RestorePart(dir, name, r) }); err != nil {
 		t.Fatal(err)
 	}
 	if err := FinishCopy(dir); err != nil {

@@ -165,7 +165,7 @@ func (w *workload) verify(t *testing.T, v *Volume, acked uint64) tree {
 func (w *workload) newCopy(t *testing.T, dir string, o Options) *Volume {
 	t.Helper()
 	part := func(name string, _ int64, r io.Reader) error { return RestorePart(dir, name, r) }
-	if err := cmp.Or(os.RemoveAll(dir), w.v.Backup(part), FinishCopy(dir)); err != nil {
+	if err := cmp.Or(os.RemoveAll(dir), w.v.Backup(Receiver{}, part), FinishCopy(dir)); err != nil {
 		t.Fatal(err)
 	}
 	twin := open(t, dir, o)

@@ -91,7 +91,7 @@ func TestEndOfRetention(t *testing.T) {
 // A backup does not need that log, which may be deleted while it runs.
 func TestBackupLeavesOutRetainedLog(t *testing.T) {
 	r := newRetaining(t)
-	err := r.Backup(func(name string, size int64, from io.Reader) error {
+	err := r.Backup(Receiver{}, func(name string, size int64, from io.Reader) error {
 		if log, _ := filepath.Match("wal-*", name); log && size > 0 {
 			t.Errorf("it has %d bytes of %s", size, name)
 		}

@@ -16,7 +16,7 @@ import (
 
 const (
 	scrubName  = "scrub.json"
-	scrubPiece = 1 << 20
+	scrubPiece = runUnit
 	scrubPause = 50 * time.Millisecond // after each piece, so that the disk has time for others
 	scrubLeast = 32 << 10              // bytes that a small file counts as
 	scrubSave  = time.Minute           // how much progress a crash may cost
@@ -95,9 +95,13 @@ func (v *Volume) Scrub(ctx context.Context, every time.Duration) (err error) {
 			}
 			r.left = a.Size - r.off
 			n, err := r.Read(buf)
-			if s.Off = r.off; err != nil {
+			if err == nil && r.left > 0 && r.off%runUnit == 0 && bytes.Equal(buf[n-min(n, sumBlock):n], zeroBlock[:]) { // a hole may have begun
+				r.off, _, err = v.nextRun(ino, r.off, a.Size)
+			}
+			if err != nil {
 				return err
 			}
+			s.Off = r.off
 			if cost += max(n, scrubLeast); cost >= scrubPiece {
 				cost = 0
 				if err := sleep.For(ctx, scrubPause); err != nil {
@@ -112,6 +116,7 @@ func (v *Volume) Scrub(ctx context.Context, every time.Duration) (err error) {
 				break
 			}
 		}
+		v.files.forget(ino)
 	}
 	s.Ino, s.Off = 0, 0
 	return nil

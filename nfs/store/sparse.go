@@ -104,6 +104,40 @@ func (v *Volume) Extent(ino Ino, off, end uint64) (from, to uint64, a Attr, err 
 	return from, to, a, v.stopAfter(err)
 }
 
+// runUnit is the size in bytes of the pieces of a file that backups and scrubs leave out if all of one is a hole.
+const runUnit = 1 << 20
+
+// nextRun returns the first units between off and end that have data, though more may follow; without any both results are end.
+// off must begin a unit. What the file does not have any more is a hole.
+func (v *Volume) nextRun(ino Ino, off, end uint64) (from, to uint64, err error) {
+	const atOnce = 4 << 30 // bytes; writers wait while the checksums of a hole are read, if it has any
+	for ; off < end; off += atOnce {
+		limit := min(end, off+atOnce)
+		from, to, _, err := v.Extent(ino, off, limit)
+		switch {
+		case errors.Is(err, syscall.ENXIO), errors.Is(err, syscall.ESTALE) && !errors.Is(err, ErrFailed):
+			return end, end, nil
+		case err != nil:
+			return 0, 0, err
+		case from < to && from < limit:
+			return from / runUnit * runUnit, min(limit, (to+runUnit-1)/runUnit*runUnit), nil
+		}
+	}
+	return end, end, nil
+}
+
+// runEnd returns where the first unit after that at off begins which is a hole, and where the next with data does; end for none.
+func (v *Volume) runEnd(ino Ino, off, end uint64) (hole, next uint64, err error) {
+	for hole = min(end, off+runUnit); hole < end; {
+		from, to, err := v.nextRun(ino, hole, end)
+		if err != nil || from > hole {
+			return hole, from, err
+		}
+		hole = to
+	}
+	return end, end, nil
+}
+
 // extent is Extent. Called with the file's mu held, and without postponed data.
 func (fs *files) extent(ino Ino, f *file, size, off, end uint64) (from, to uint64, err error) {
 	h, err := fs.handle(ino, f, size, false)

@@ -38,7 +38,7 @@ func BenchmarkSmallFiles(b *testing.B) {
 			return errors.Join(v.CloseWithin(0), open(b, v.dir, Options{}).CloseWithin(0))
 		},
 		"copy": func(v *Volume, to string) error {
-			if err := v.Backup(func(name string, _ int64, r io.Reader) error { return RestorePart(to, name, r) }); err != nil {
+			if err := v.Backup(Receiver{}, func(name string, _ int64, r io.Reader) error { return RestorePart(to, name, r) }); err != nil {
 				return err
 			}
 			return FinishCopy(to)

@@ -120,7 +120,7 @@ func (m *master) volumeOf(t *testing.T, env, name, text string) {
 		_, err := io.Copy(out, r)
 		return err
 	}
-	if err := v.Backup(put); err != nil {
+	if err := v.Backup(store.Receiver{}, put); err != nil {
 		t.Fatal(err)
 	}
 	if err := put("options.json", 2, strings.NewReader("{}")); err != nil {

@@ -18,7 +18,9 @@ import (
 	"time"
 
 	"appliance/nfs/server"
+	"appliance/nfs/store"
 	"appliance/node/doctor"
+	"appliance/raft/command"
 	"appliance/raft/durable"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
@@ -148,7 +150,7 @@ func (v *Service) awaitServed(ctx context.Context, identity string) *model.Volum
 func (v *Service) pack(ctx context.Context, identity string, w io.Writer) error {
 	v.awaitServed(ctx, identity) // if not, the server says why
 	out, buf := tar.NewWriter(w), make([]byte, copySize)
-	err := v.server.Backup(ctx, identity, func(part string, size int64, r io.Reader) error {
+	err := v.server.Backup(ctx, identity, store.Receiver{Dense: v.dense()}, func(part string, size int64, r io.Reader) error {
 		if err := out.WriteHeader(&tar.Header{Name: part, Size: size, Mode: 0o600}); err != nil {
 			return err
 		}
@@ -159,6 +161,11 @@ func (v *Service) pack(ctx context.Context, identity string, w io.Writer) error 
 		return err
 	}
 	return out.Close()
+}
+
+// dense reports whether some master may need zeros for the holes of files.
+func (v *Service) dense() bool {
+	return command.ClusterLevel(v.Store.Snapshot()) < command.LevelVolumeHoles
 }
 
 // Empty returns the row of a new volume of this master. It is not in the state yet.

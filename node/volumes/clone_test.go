@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -223,5 +224,31 @@ func TestCreateSaysThatItsSettingsWereNotUsed(t *testing.T) {
 	})
 	if err := v.Create(t.Context(), model.Volume{Name: "taken", UID: 2}); model.CodeOf(err) != model.CodeConflict {
 		t.Error(err)
+	}
+}
+
+// During an upgrade the master that asks for a volume may not know parts that follow a hole.
+func TestHolesAreLeftOutOnlyIfAllMastersKnowThat(t *testing.T) {
+	for level, dense := range map[int]bool{command.LevelVolumeHoles - 1: true, command.LevelVolumeHoles: false} {
+		c := commandtest.New()
+		c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: level}},
+			&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}}})
+		v, vol := storage(t, c, "id-mm1", t.TempDir()), state.Volumes.Get(c.Store.Snapshot(), "data")
+		v.adopt(t.Context(), c.Store.Snapshot())
+		tree, end, err := v.tree(t.Context(), vol)
+		if err != nil {
+			t.Fatal(err)
+		}
+		f, err := tree.Create("f", 0o644)
+		if err != nil {
+			t.Fatal(err)
+		}
+		const hole = 16 << 20
+		_, err = f.WriteAt([]byte("x"), hole)
+		var out bytes.Buffer
+		if err := errors.Join(err, f.Close(), v.Backup(t.Context(), vol, &out)); err != nil || out.Len() > hole != dense {
+			t.Errorf("level %d: %d bytes, %v", level, out.Len(), err)
+		}
+		end()
 	}
 }

@@ -304,6 +304,7 @@ func (v *Service) copies(identity string) copies.Config {
 		Dial:    func(ctx context.Context, node string) (net.Conn, error) { return v.dialCopy(ctx, identity, node) },
 		Record:  func(ctx context.Context, inSync []string) error { return v.record(ctx, identity, inSync) },
 		Compare: func() bool { return command.ClusterLevel(v.Store.Snapshot()) >= command.LevelVolumeChunks },
+		Dense:   v.dense,
 		Log:     v.Log.With("volume", identity),
 	}
 }

@@ -278,6 +278,9 @@ const LevelVolumeDelegations = 5
 // LevelVolumeChunks is the protocol level from which on a copy of a volume can say which data it lacks.
 const LevelVolumeChunks = 5
 
+// LevelVolumeHoles is the protocol level from which on new copies and backups of a volume leave out the holes of its files.
+const LevelVolumeHoles = 11
+
 // masters returns the ids of all masters: any of them may have data of a volume.
 func masters(s *state.Snapshot) (ids []string) {
 	for n := range state.Nodes.All(s) {

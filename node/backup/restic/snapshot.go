@@ -108,7 +108,7 @@ func (r *Repository) saveTree(ctx context.Context, at time.Time, files map[strin
 		return ID{}, err
 	}
 	if len(raw) > maxDocument {
-		return ID{}, errors.New("the volumes are too large for one backup: at most 5 TiB of data, or 2 TiB of holes in sparse files")
+		return ID{}, errors.New("the volumes are too large for one backup: at most 5 TiB of data, or 2 TiB of zeros")
 	}
 	return r.save(ctx, tree, raw)
 }
