@@ -199,7 +199,7 @@ func fileError(err error, vol *model.Volume) error {
 	var at *fs.PathError
 	_ = errors.As(err, &at)
 	full := model.Errorf(model.CodeExhausted, "volume %s is full", volume).Because("%v", err).
-		Try("change its limit: appliance volumes resize %s SIZE; for a local one, in the app file. If it is below its limit, the disk is full: appliance doctor", volume)
+		Try("change its limit: appliance volumes resize %s SIZE; for a local one, in the app file. That also allows more files. If it is below both limits, the disk is full: appliance doctor", volume)
 	if vol.MaxBytes == 0 {
 		full = full.Try("it has no limit, so free space on the disk of its node; see which one that is: appliance volumes")
 	}
