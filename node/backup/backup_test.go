@@ -17,6 +17,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -1021,6 +1022,27 @@ func TestBucketWithAPrivateCA(t *testing.T) {
 		at := Place{Repository: "s3:" + server.URL + "/bucket", S3: &restic.S3Keys{ID: "a", Secret: "b", Region: "x", CA: ca}}
 		if _, err := at.open(t.Context(), func(string) {}); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%v, want %q", err, want)
+		}
+	}
+}
+
+// Nobody is there to repeat a scheduled backup, while somebody who has mistyped an address should not wait.
+func TestOnlyAnExistingRepositoryIsWaitedFor(t *testing.T) {
+	for _, existing := range []bool{false, true} {
+		var asked atomic.Int32
+		server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+			if asked.Add(1) == 1 {
+				panic(http.ErrAbortHandler)
+			}
+		}))
+		defer server.Close()
+		s, err := Place{Repository: "s3:" + server.URL + "/bucket", S3: &restic.S3Keys{ID: "a", Secret: "b", Region: "x"}, Existing: existing}.storage(quiet)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		if err := s.Save(t.Context(), "x", nil); (err == nil) != existing {
+			t.Errorf("existing %t: %v", existing, err)
 		}
 	}
 }

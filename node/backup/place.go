@@ -56,6 +56,9 @@ func (p Place) storage(report func(string)) (restic.Storage, error) {
 		return nil, model.Errorf(model.CodeInvalid, "backups cannot be %s", where).Because("%v", err).
 			Try("such as /mnt/backup, s3:https://s3.example.org/BUCKET/cluster or sftp:USER@HOST:/srv/backup")
 	}
+	if p.Existing { // as for the timer, whose next attempt may be a day later
+		restic.Proven(storage)
+	}
 	return restic.ReportSlow(storage, func(waited time.Duration) {
 		report(fmt.Sprintf("still waiting for the repository, after %s", waited))
 	}), nil

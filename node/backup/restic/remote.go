@@ -32,6 +32,13 @@ func (t temporary) Unwrap() error { return t.error }
 // Unreachable reports whether a server has failed to answer or was overloaded, and has not refused a call.
 func Unreachable(err error) bool { return errors.As(err, new(temporary)) }
 
+// Proven says that the address of a Storage has worked before. Then its first call is repeated after a fault, too.
+func Proven(s Storage) {
+	if r, ok := s.(*remote); ok {
+		r.answered.Store(true)
+	}
+}
+
 func (r *remote) try(ctx context.Context, call func(context.Context) error) error {
 	for pause := firstPause; ; pause *= 2 {
 		once, cancel := context.WithTimeout(ctx, callTimeout)
