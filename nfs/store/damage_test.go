@@ -255,6 +255,33 @@ func TestUnreadableBlocksStopNoScrub(t *testing.T) {
 	}
 }
 
+// If the file system cannot read where the blocks of a file are, lseek(2) fails, too.
+func TestUnknownHolesStopNoScrub(t *testing.T) {
+	v := open(t, t.TempDir(), Options{})
+	defer v.Close()
+	ino := create(t, v, "f")
+	put(t, v, ino, runUnit, []byte("data"))
+	if err := v.Checkpoint(); err != nil {
+		t.Fatal(err)
+	}
+	unreadable, err := os.Open("/proc/self/mem") // it refuses SEEK_DATA
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := v.files.acquire(ino)
+	defer v.files.release(f)
+	defer f.f.Close()
+	f.f = unreadable
+	if err := v.Scrub(t.Context(), 0); err != nil || len(v.Damaged()) != 1 {
+		t.Fatalf("%v, reported are %v", err, v.Damaged())
+	}
+	y := copyOf(t, v)
+	defer y.Close()
+	if err := readBlock(y, ino, runUnit/sumBlock); !isDamage(err) || v.Err() != nil {
+		t.Errorf("the copy: %v, the volume: %v", err, v.Err())
+	}
+}
+
 // Blocks that nobody has do not keep later ones from being repaired.
 func TestRepairsGoOnWhileOthersAnswer(t *testing.T) {
 	v, ino, _ := filled(t, t.TempDir())

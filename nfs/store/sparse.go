@@ -141,21 +141,24 @@ func (v *Volume) runEnd(ino Ino, off, end uint64) (hole, next uint64, err error)
 // extent is Extent. Called with the file's mu held, and without postponed data.
 func (fs *files) extent(ino Ino, f *file, size, off, end uint64) (from, to uint64, err error) {
 	h, err := fs.handle(ino, f, size, false)
+	if err != nil && !errors.Is(err, syscall.EIO) {
+		return 0, 0, err
+	}
 	if err == nil {
 		from, err = seek(h, off, unix.SEEK_DATA, end)
 	}
-	if err != nil {
-		return 0, 0, err
+	if err != nil { // the disk cannot tell, so all is data: a read decides whether that stops the volume
+		return off, size, nil
 	}
 	if from = fs.nextLost(ino, f, off, min(from, end)); from == end {
 		return end, end, nil
 	}
 	to, err = seek(h, from, unix.SEEK_HOLE, from)
 	to = (to + sumBlock - 1) / sumBlock * sumBlock // the data file may end within a block
-	if to == from || to > size || fs.nextLost(ino, f, to, to+1) == to {
+	if err != nil || to == from || to > size || fs.nextLost(ino, f, to, to+1) == to {
 		to = size // holes after lost data are not looked for
 	}
-	return from, to, err
+	return from, to, nil
 }
 
 // seek is lseek(2), and returns none if there is no such position, or no file.
