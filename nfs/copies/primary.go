@@ -48,8 +48,8 @@ type Config struct {
 	Compare func() bool
 	// Dense reports whether a node may need zeros for all holes; see store.Receiver. nil: no.
 	Dense func() bool
-	Late    time.Duration // 0: DefaultLate
-	Log     *slog.Logger
+	Late  time.Duration // 0: DefaultLate
+	Log   *slog.Logger
 }
 
 // Primary is the Shipper of one volume.
