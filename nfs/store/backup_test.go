@@ -379,3 +379,17 @@ func TestHolesAreNotRead(t *testing.T) {
 		}
 	}
 }
+
+// A scrub may have stopped at the end of a file that has grown since.
+func TestScrubLeavesOutHolesFromAnyPosition(t *testing.T) {
+	v := open(t, t.TempDir(), Options{})
+	defer v.Close()
+	ino := create(t, v, "f")
+	resize(t, v, ino, maxFileSize)
+	v.scrub.Ino, v.scrub.Off = ino, 100
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+	if err := v.Scrub(ctx, 0); err != nil {
+		t.Error(err)
+	}
+}

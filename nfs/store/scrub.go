@@ -95,8 +95,10 @@ func (v *Volume) Scrub(ctx context.Context, every time.Duration) (err error) {
 			}
 			r.left = a.Size - r.off
 			n, err := r.Read(buf)
-			if err == nil && r.left > 0 && r.off%runUnit == 0 && bytes.Equal(buf[n-min(n, sumBlock):n], zeroBlock[:]) { // a hole may have begun
-				r.off, _, err = v.nextRun(ino, r.off, a.Size)
+			if err == nil && r.left > 0 && bytes.Equal(buf[n-min(n, sumBlock):n], zeroBlock[:]) { // a hole may have begun
+				var next uint64
+				next, _, err = v.nextRun(ino, r.off, a.Size)
+				r.off = max(r.off, next)
 			}
 			if err != nil {
 				return err

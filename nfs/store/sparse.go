@@ -108,7 +108,7 @@ func (v *Volume) Extent(ino Ino, off, end uint64) (from, to uint64, a Attr, err 
 const runUnit = 1 << 20
 
 // nextRun returns the first units between off and end that have data, though more may follow; without any both results are end.
-// off must begin a unit. What the file does not have any more is a hole.
+// The first may begin before off. What the file does not have any more is a hole.
 func (v *Volume) nextRun(ino Ino, off, end uint64) (from, to uint64, err error) {
 	const atOnce = 4 << 30 // bytes; writers wait while the checksums of a hole are read, if it has any
 	for ; off < end; off += atOnce {
