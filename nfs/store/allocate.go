@@ -22,7 +22,7 @@ func (v *Volume) Allocate(ino Ino, off, n uint64) (lsn uint64, err error) {
 			return syscall.EFBIG
 		}
 		v.mu.Lock()
-		err := v.require(v.floor(), n/2) // it counts twice, but the log needs none
+		err := v.require(v.space.reserve+v.marginWith(max(size, off+n)-size), n/2) // it counts twice, but the log needs none
 		v.mu.Unlock()
 		if err == nil && off+n > size {
 			size = off + n

@@ -36,12 +36,15 @@ const maxMargin = 4 << 30
 // margin returns how many bytes the volume leaves free above the reserve. They grow with its share of the disk, up to a
 // twentieth of that. So an app that writes without end is refused while smaller volumes still have space. Called with mu
 // held, like used, floor and copyFloor.
-func (v *Volume) margin() uint64 {
+func (v *Volume) margin() uint64 { return v.marginWith(0) }
+
+// marginWith is margin after the files have grown by some bytes.
+func (v *Volume) marginWith(more uint64) uint64 {
 	s := &v.space
 	if s.total == 0 {
 		s.refresh(s.now())
 	}
-	return uint64(min(1, v.used()/float64(s.total)) * float64(min(s.total/20, maxMargin)))
+	return uint64(min(1, (v.used()+float64(more))/float64(s.total)) * float64(min(s.total/20, maxMargin)))
 }
 
 // used estimates the bytes of the volume's files. Sparse ones can make it more than the disk has.

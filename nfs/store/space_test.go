@@ -184,6 +184,15 @@ func TestLargeVolumeLeavesSpaceForOthers(t *testing.T) {
 			_, err := v.Allocate(ino, off, piece)
 			return err
 		},
+		"one allocation": func(_, v *Volume, ino Ino, off uint64) error {
+			if off == 0 { // nearly all that df shows
+				if _, err := v.Allocate(ino, 0, v.Usage().Free-piece); !errors.Is(err, syscall.ENOSPC) {
+					t.Errorf("it takes the margin: %v", err)
+				}
+			}
+			_, err := v.Allocate(ino, off, piece)
+			return err
+		},
 		"a copy": func(primary, v *Volume, ino Ino, off uint64) error {
 			if primary.Position() == v.Position() { // else it has refused the last write
 				if err := errors.Join(primary.Checkpoint(), write(primary, ino, off)); err != nil { // a short log is read faster
