@@ -105,6 +105,9 @@ func (f *File) lock(by Caller, owner string, r lockrange.Range) error {
 	if err != nil {
 		return err
 	}
+	if !f.fits(owner, (*lockrange.Set).Lock, r) {
+		return syscall.ENOLCK
+	}
 	if f.downgrades(owner, r) { // the next reader must see the data even if the server restarts
 		if err := f.commit(by); err != nil {
 			return err
@@ -123,6 +126,14 @@ func (f *File) lock(by Caller, owner string, r lockrange.Range) error {
 		f.mu.Unlock()
 	}
 	return err
+}
+
+// fits is lockrange.Set.Fits for an owner. The server's refusal would come too late for what is recorded before it is sent.
+func (f *File) fits(owner string, change func(*lockrange.Set, lockrange.Range), r lockrange.Range) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	l := f.locks[owner]
+	return l == nil || l.set.Fits(change, r)
 }
 
 // downgrades reports whether a lock would let others read what its owner has locked for writing.
@@ -187,6 +198,9 @@ func (f *File) awaitRelease(by Caller, owner string) error {
 // unlockRange releases a range. Data is committed first, because the next holder must see it even if the
 // server restarts meanwhile.
 func (f *File) unlockRange(by Caller, owner string, rng lockrange.Range) error {
+	if !f.fits(owner, (*lockrange.Set).Unlock, rng) {
+		return syscall.ENOLCK
+	}
 	by.Owners = []string{owner}
 	err := f.unlock(by, owner, rng)
 	f.mu.Lock()

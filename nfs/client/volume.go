@@ -196,7 +196,7 @@ func (c *Client) Sync(by Caller, dir []byte) error {
 }
 
 // Lock acquires a byte-range lock, or returns EAGAIN if there is a conflicting one. An owner that
-// has lost a lock must release it first.
+// has lost a lock must release it first. Like Unlock it returns ENOLCK if the owner would have more than lockrange.Max ranges.
 func (f *File) Lock(by Caller, owner string, r lockrange.Range) error {
 	if err := f.awaitRelease(by, owner); err != nil {
 		return err
@@ -226,7 +226,7 @@ func (f *File) LockWait(by Caller, owner string, r lockrange.Range) error {
 // server restarts meanwhile.
 func (f *File) Unlock(by Caller, owner string, r lockrange.Range) error {
 	defer f.waiters.wake(r)
-	return do0(f.c, by, func(*delegation) error { f.unlockHere(owner, r); return nil },
+	return do0(f.c, by, func(*delegation) error { return f.unlockHere(owner, r) },
 		f.inTurn(by, owner, func() error { return f.unlockRange(by, owner, r) }))
 }
 
@@ -252,7 +252,7 @@ func (f *File) Release(by Caller, owner string) error {
 func (f *File) releaseNow(by Caller, owner string) error {
 	defer f.waiters.wake(lockrange.Range{End: ^uint64(0)})
 	return do0(f.c, by, func(d *delegation) error {
-		f.unlockHere(owner, lockrange.Range{End: ^uint64(0)})
+		_ = f.unlockHere(owner, lockrange.Range{End: ^uint64(0)}) // splits nothing
 		if err := d.deliver(by, f); err != nil {
 			return err
 		}
@@ -300,17 +300,23 @@ func (f *File) lockHere(owner string, r lockrange.Range) error {
 		f.locks[owner] = l
 	case l.lost:
 		return syscall.EIO
+	case !l.set.Fits((*lockrange.Set).Lock, r):
+		return syscall.ENOLCK
 	}
 	l.add(r)
 	return nil
 }
 
-func (f *File) unlockHere(owner string, r lockrange.Range) {
+func (f *File) unlockHere(owner string, r lockrange.Range) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if l := f.locks[owner]; l != nil {
+		if !l.set.Fits((*lockrange.Set).Unlock, r) {
+			return syscall.ENOLCK
+		}
 		if l.set.Unlock(r); l.set.Empty() {
 			delete(f.locks, owner)
 		}
 	}
+	return nil
 }

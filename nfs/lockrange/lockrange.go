@@ -2,7 +2,10 @@
 // adjacent equal ranges merged. Server and client share it, so that they agree on what is held.
 package lockrange
 
-import "sort"
+import (
+	"slices"
+	"sort"
+)
 
 // Range is the bytes from Start to End inclusive. End is ^uint64(0) for "to the end".
 type Range struct {
@@ -74,6 +77,19 @@ func (s *Set) Covers(r Range) bool {
 	return false
 }
 
+// Max is how many ranges an owner may have on a file. Servers of earlier releases wait at 4,096.
+const Max = 4000
+
+// Fits reports whether a change, which is Set.Lock or Set.Unlock, stays within Max. Both can split a range.
+func (s *Set) Fits(change func(*Set, Range), r Range) bool {
+	if s.Len()+2 <= Max {
+		return true
+	}
+	next := Set{s.Ranges()}
+	change(&next, r)
+	return next.Len() <= Max
+}
+
 // Lock adds r, which replaces (upgrades or downgrades) the owner's locks in that range.
 func (s *Set) Lock(r Range) {
 	s.Unlock(r)
@@ -86,20 +102,19 @@ func (s *Set) Lock(r Range) {
 
 // Unlock removes the bytes of r. It splits a range that extends beyond r on both sides.
 func (s *Set) Unlock(r Range) {
-	var out []Range
-	for _, h := range s.rs {
-		if !h.Overlaps(r) {
-			out = append(out, h)
-			continue
-		}
-		if h.Start < r.Start {
-			out = append(out, Range{h.Start, r.Start - 1, h.Write})
-		}
-		if h.End > r.End {
-			out = append(out, Range{r.End + 1, h.End, h.Write})
-		}
+	from := sort.Search(len(s.rs), func(i int) bool { return s.rs[i].End >= r.Start })
+	to := sort.Search(len(s.rs), func(i int) bool { return s.rs[i].Start > r.End })
+	if from >= to {
+		return
 	}
-	s.rs = out
+	rest := make([]Range, 0, 2)
+	if h := s.rs[from]; h.Start < r.Start {
+		rest = append(rest, Range{h.Start, r.Start - 1, h.Write})
+	}
+	if h := s.rs[to-1]; h.End > r.End {
+		rest = append(rest, Range{r.End + 1, h.End, h.Write})
+	}
+	s.rs = slices.Replace(s.rs, from, to, rest...)
 }
 
 func (s *Set) merge() {

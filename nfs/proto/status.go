@@ -104,7 +104,7 @@ var toErrno = func() map[Status]syscall.Errno {
 	m := map[Status]syscall.Errno{
 		ErrSymlink: syscall.ELOOP, ErrDenied: syscall.EAGAIN, ErrLocked: syscall.EAGAIN,
 		ErrShareDenied: syscall.EACCES, ErrBadOwner: syscall.EINVAL, ErrBadChar: syscall.EINVAL,
-		ErrBadName: syscall.EINVAL, ErrOpenMode: syscall.EBADF, ErrLockRange: syscall.EINVAL,
+		ErrBadName: syscall.EINVAL, ErrOpenMode: syscall.EBADF, ErrLockRange: syscall.ENOLCK,
 		ErrBadHandle: syscall.ESTALE, ErrWrongType: syscall.EINVAL, ErrFileOpen: syscall.EBUSY,
 		ErrAttrNotSupp: syscall.ENOTSUP, ErrLocksHeld: syscall.EAGAIN,
 	}

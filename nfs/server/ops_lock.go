@@ -115,8 +115,8 @@ func (c *compound) lock(sid proto.Stateid, isNew bool, owner string, r lockrange
 	if l == nil {
 		l = x.lockOf(c.client, owner, o)
 	}
-	if l == nil || l.set.Len() >= maxRanges {
-		return proto.ErrDelay
+	if l == nil || !l.set.Fits((*lockrange.Set).Lock, r) {
+		return proto.ErrLockRange // a client repeats for ever what is delayed
 	}
 	l.set.Lock(r)
 	f.queue.granted(c.client, r)
@@ -196,6 +196,8 @@ func opLocku(c *compound) proto.Status {
 		return st
 	case l == nil || l.ino != c.cur:
 		return proto.ErrBadStateid
+	case !l.set.Fits((*lockrange.Set).Unlock, r):
+		return proto.ErrLockRange
 	}
 	l.set.Unlock(r)
 	if f := c.x.file(c.cur); !f.holds(func(l *lockState) bool { return l.c == c.client }) {

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	nfsclient "appliance/nfs/client"
+	"appliance/nfs/lockrange"
 	"appliance/nfs/proto"
 )
 
@@ -191,4 +193,41 @@ func TestRequestAfterTheVolumeWasLostInClose(t *testing.T) {
 		closing.Wait()
 		time.Sleep(time.Second) // for requests on their way
 	})
+}
+
+// A host whose locks the server would refuse could neither return the volume nor recover.
+func TestTooManyLocks(t *testing.T) {
+	for _, alone := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newTimelessRig(t)
+			a := r.host("a")
+			f := r.file(a.Client, "f")
+			if alone {
+				a.take()
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+			defer cancel()
+			by := nfsclient.Caller{C: ctx.Done()}
+			at := func(i uint64) lockrange.Range { return lockrange.Range{Start: 4 * i, End: 4*i + 2, Write: true} }
+			for i := range uint64(lockrange.Max) {
+				must(t, f.Lock(by, "o", at(i)))
+			}
+			middle := lockrange.Range{Start: 1, End: 1}
+			for i, err := range []error{f.Lock(by, "o", at(lockrange.Max)), f.Lock(by, "o", middle), f.Unlock(by, "o", middle)} {
+				if err != syscall.ENOLCK {
+					t.Fatalf("alone %t, change %d: %v", alone, i, err)
+				}
+			}
+			must(t, f.Lock(by, "o", at(0)))
+			other := r.file(r.host("b").Client, "f")
+			r.crash()
+			for _, held := range []lockrange.Range{middle, at(lockrange.Max - 1)} {
+				if err := other.Lock(by, "o", held); err != syscall.EAGAIN {
+					t.Errorf("alone %t, the other host: %v", alone, err)
+				}
+			}
+			must(t, f.Unlock(by, "o", at(0)))
+			must(t, f.Lock(by, "o", at(lockrange.Max)))
+		})
+	}
 }

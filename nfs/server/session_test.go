@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"appliance/nfs/lockrange"
 	"appliance/nfs/proto"
 	"appliance/nfs/rpc"
 	"appliance/nfs/xdr"
@@ -201,6 +202,49 @@ func TestFreeStateidOfOpenFile(t *testing.T) {
 		proto.Current.Encode(e)
 	}); st != proto.ErrLocksHeld {
 		t.Fatal(st)
+	}
+}
+
+// Other clients than ours do not know the limit, and would repeat a delayed request for ever.
+func TestTooManyRangesAreRefused(t *testing.T) {
+	w := newWire(t, t.TempDir())
+	w.join("a")
+	lock := func(off uint64) func(*xdr.Encoder) {
+		return func(e *xdr.Encoder) {
+			open("f", proto.AccessBoth)(e)
+			e.U32(proto.OpLock)
+			e.U32(proto.WriteLock)
+			e.Bool(false) // no reclaim
+			e.U64(off)
+			e.U64(3)
+			e.Bool(true) // with the owner
+			e.U32(0)
+			proto.Current.Encode(e)
+			e.U32(0)
+			e.U64(0)
+			e.String("o")
+		}
+	}
+	for i := range uint64(lockrange.Max) {
+		if st, _ := w.call(3, lock(4*i)); st != proto.OK {
+			t.Fatal(i, st)
+		}
+	}
+	for off, want := range map[uint64]proto.Status{0: proto.OK, 4 * lockrange.Max: proto.ErrLockRange} {
+		if st, _ := w.call(3, lock(off)); st != want {
+			t.Errorf("at %d: %v", off, st)
+		}
+	}
+	if st, _ := w.call(4, func(e *xdr.Encoder) {
+		lock(0)(e)
+		e.U32(proto.OpLocku)
+		e.U32(proto.WriteLock)
+		e.U32(0)
+		proto.Current.Encode(e)
+		e.U64(1)
+		e.U64(1)
+	}); st != proto.ErrLockRange {
+		t.Error("an unlock that splits a range:", st)
 	}
 }
 

@@ -13,9 +13,8 @@ import (
 const (
 	maxSessions   = 16
 	maxSlots      = 64
-	maxOpens      = 1 << 16
+	maxOpens      = 1 << 18 // above proto.MaxDelegatedFiles: a host must be able to return a volume
 	maxLockOwners = 1 << 16
-	maxRanges     = 1 << 12 // of one lock owner on one file
 	maxCachedRep  = 8 << 10 // bytes of a cached reply; only READ and READDIR are larger
 	minMessage    = 128     // bytes of a request or reply that has nothing but SEQUENCE
 )
