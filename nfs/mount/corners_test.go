@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"appliance/nfs/lockrange"
 	"appliance/raft/needs"
 
 	"golang.org/x/sys/unix"
@@ -400,5 +401,20 @@ func TestLookupOfTooLongAName(t *testing.T) {
 	aloneAndShared(t, func(t *testing.T, dir string) {
 		_, err := os.Lstat(dir + "/" + strings.Repeat("n", 256))
 		wantErr(t, err, unix.ENAMETOOLONG)
+	})
+}
+
+func TestTooManyLockedRanges(t *testing.T) {
+	aloneAndShared(t, func(t *testing.T, dir string) {
+		f := openReadWrite(t, dir+"/f")
+		lock := func(at int64) error {
+			return unix.FcntlFlock(f.Fd(), unix.F_SETLKW, &unix.Flock_t{Type: unix.F_WRLCK, Start: at, Len: 1})
+		}
+		for i := range int64(lockrange.Max) {
+			must(t, lock(2*i))
+		}
+		wantErr(t, lock(2*lockrange.Max), unix.ENOLCK)
+		must(t, lock(1)) // joins two
+		must(t, lock(2*lockrange.Max))
 	})
 }

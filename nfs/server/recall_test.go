@@ -231,3 +231,10 @@ func TestTooManyLocks(t *testing.T) {
 		})
 	}
 }
+
+// Only the number of a delegated volume's files limits how many its host has open.
+func TestHostCanReopenAllFilesOfADelegation(t *testing.T) {
+	if maxOpens <= proto.MaxDelegatedFiles {
+		t.Errorf("a host may open %d of %d files", maxOpens, proto.MaxDelegatedFiles)
+	}
+}
