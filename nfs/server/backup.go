@@ -23,7 +23,7 @@ const optionsPart = "options.json"
 const confirmTime = 10 * time.Second
 
 // Backup copies a volume while it is in use; see store.Volume.Backup. The copy has all changes that any master has acknowledged
-// before the call. ctx only ends the wait for that to be certain.
+// before the call. It fails if that is not certain within confirmTime, or before ctx ends; ctx does not end the copy itself.
 func (s *Server) Backup(ctx context.Context, name string, to store.Receiver, put store.Part) error {
 	x, err := s.export(name)
 	if err != nil {

@@ -333,7 +333,8 @@ func (fs *files) newData(ino Ino) (*NewData, error) {
 
 var zeroBlock [sumBlock]byte
 
-// PutHole appends a hole, up to the beginning of a block. Data of an earlier attempt in it is dropped, with all that follows.
+// PutHole appends a hole up to an offset in bytes. It fails unless the present end and that are multiples of 4 KiB, in this
+// order. Data of an earlier attempt in the hole is dropped, with all that follows.
 func (d *NewData) PutHole(to uint64) error {
 	if to < uint64(d.size) || to > maxFileSize || to%sumBlock != 0 || d.size%sumBlock != 0 {
 		return fmt.Errorf("data at %d cannot follow %d bytes of %s", to, d.size, d.data.Name())
@@ -394,7 +395,7 @@ func (d *NewData) Close() error {
 // changes it.
 func OpenData(dir string, ino Ino) (*os.File, error) { return os.Open(newFiles(dir).path(ino)) }
 
-// DataOf returns the inode whose data a part of a backup is, and where in the file that begins: at a multiple of 1 MiB.
+// DataOf returns the inode whose data a part of a backup is, and its offset in the file in bytes.
 func DataOf(part string) (ino Ino, off uint64, ok bool) {
 	_, _ = fmt.Sscanf(part, "data/%d+%d", &ino, &off) // the offset is optional
 	return ino, off, part == dataName(ino, off)

@@ -16,7 +16,7 @@ import (
 
 const (
 	scrubName  = "scrub.json"
-	scrubPiece = runUnit
+	scrubPiece = 1 << 20
 	scrubPause = 50 * time.Millisecond // after each piece, so that the disk has time for others
 	scrubLeast = 32 << 10              // bytes that a small file counts as
 	scrubSave  = time.Minute           // how much progress a crash may cost
