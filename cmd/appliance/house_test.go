@@ -184,7 +184,7 @@ var engines = map[string][]string{
 	"github.com/google/nftables":        {"sched/runtime/network", "vagrant/lab", "vagrant/chaos/fault", "lb/vip"},
 	"github.com/vishvananda/netlink":    {"sched/runtime/network", "sched/runtime/runtimetest", "vagrant/lab", "vagrant/chaos/fault", "lb/vip"},
 	"github.com/vishvananda/netns":      {"sched/runtime/network", "vagrant/lab", "vagrant/chaos/fault"},
-	"github.com/hanwen/go-fuse":         {"nfs/mount", "vagrant/chaos/lyingfs"},
+	"github.com/hanwen/go-fuse":         {"nfs/mount", "vagrant/chaos/lyingfs", "raft/needs/badsync"},
 	"github.com/klauspost/compress":     {"sched/runtime/containerd/runc", "node/backup/restic"},
 	"github.com/restic/chunker":         {"node/backup/restic"},
 	"github.com/minio/minio-go":         {"node/backup/restic"},

@@ -17,6 +17,7 @@ import (
 	"appliance/cmd/cli/ui"
 	"appliance/node/api"
 	"appliance/raft/archive"
+	"appliance/raft/durable"
 	"appliance/raft/model"
 	"appliance/raft/state"
 
@@ -90,7 +91,7 @@ func sealKeysOf(store *state.Store) []string {
 	return slices.Sorted(maps.Keys(ids))
 }
 
-// receive writes a snapshot to path, which exists afterwards only if it is complete.
+// receive writes a snapshot to path, which it replaces only with a complete one.
 func receive(path string, body io.Reader) (archive.Header, error) {
 	tmp := path + ".tmp"
 	file, err := os.OpenFile(tmp, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
@@ -107,19 +108,16 @@ func receive(path string, body io.Reader) (archive.Header, error) {
 	if err != nil {
 		return h, model.Errorf(model.CodeUnavailable, "the snapshot was not received completely").Because("%v", err).Try("try again, or another node with --address")
 	}
-	if err := errors.Join(file.Sync(), os.Rename(tmp, path), syncParent(path)); err != nil {
+	if err = file.Sync(); err == nil { // some file systems say only here that they are full
+		err = os.Rename(tmp, path)
+	}
+	if err == nil {
+		err = durable.WithoutDirSync(durable.SyncDir(filepath.Dir(path)))
+	}
+	if err != nil {
 		return h, unwritable(path, err)
 	}
 	return h, nil
-}
-
-func syncParent(path string) error {
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	return dir.Sync()
 }
 
 func unwritable(path string, err error) error {

@@ -185,7 +185,7 @@ func quiet(string) {}
 func TestRestoreIntoAnEmptyCluster(t *testing.T) {
 	for name, repository := range map[string]func(t testing.TB) string{
 		"directory": func(t testing.TB) string { return t.TempDir() },
-		"SSH":       restictest.SSH,
+		"SSH":       func(t testing.TB) string { return restictest.SSH(t) },
 		"S3":        restictest.S3,
 	} {
 		t.Run(name, func(t *testing.T) {

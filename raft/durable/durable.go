@@ -85,6 +85,17 @@ func SyncDir(path string) error {
 	return d.Sync()
 }
 
+// WithoutDirSync returns an error of Write or SyncDir, or nil if it only says that the file system has no fsync(2) for
+// directories, like a shared folder of VirtualBox. It is for places that users name, not for the data of a node.
+func WithoutDirSync(err error) error {
+	if at, ok := errors.AsType[*os.PathError](err); ok && at.Op == "sync" && at.Err == unix.EINVAL {
+		if info, _ := os.Stat(at.Path); info != nil && info.IsDir() {
+			return nil
+		}
+	}
+	return err
+}
+
 // SyncFile makes a file and its name durable, which another program may have written. A file system that cannot sync,
 // such as a read-only image, is no error.
 func SyncFile(path string) error {

@@ -23,7 +23,7 @@ func (d Dir) Save(ctx context.Context, name string, data []byte) error {
 		return err
 	}
 	path := d.path(name)
-	err := durable.Write(path, data)
+	err := durable.WithoutDirSync(durable.Write(path, data))
 	if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -33,7 +33,7 @@ func (d Dir) Save(ctx context.Context, name string, data []byte) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	return errors.Join(durable.Write(path, data), durable.SyncDir(filepath.Dir(filepath.Dir(path))))
+	return errors.Join(durable.WithoutDirSync(durable.Write(path, data)), durable.WithoutDirSync(durable.SyncDir(filepath.Dir(filepath.Dir(path)))))
 }
 
 // Load implements Storage.

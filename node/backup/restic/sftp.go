@@ -125,8 +125,8 @@ func (c *sshConn) end() string {
 	return c.said.String()
 }
 
-// with calls fn with a connection, which ends if ctx does.
-func (s *sshDir) with(ctx context.Context, fn func(*sftp.Client) error) (err error) {
+// with calls fn with a connection, which ends if ctx does. op and name are for errors: servers say only "failure".
+func (s *sshDir) with(ctx context.Context, op, name string, fn func(*sftp.Client) error) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.conn == nil {
@@ -139,7 +139,7 @@ func (s *sshDir) with(ctx context.Context, fn func(*sftp.Client) error) (err err
 		return nil
 	}
 	if _, lost := s.conn.Getwd(); lost == nil {
-		return err
+		return &fs.PathError{Op: op, Path: s.path(name), Err: err}
 	}
 	said := s.conn.end()
 	s.conn = nil
@@ -150,7 +150,7 @@ func (s *sshDir) path(name string) string { return path.Join(s.dir, name) }
 
 // Save implements Storage.
 func (s *sshDir) Save(ctx context.Context, name string, data []byte) error {
-	return s.with(ctx, func(c *sftp.Client) error {
+	return s.with(ctx, "write", name, func(c *sftp.Client) error {
 		err := write(c, s.path(name), data)
 		if !errors.Is(err, fs.ErrNotExist) {
 			return err
@@ -178,14 +178,34 @@ func write(c *sftp.Client, name string, data []byte) error {
 		if disk, asked := c.StatVFS(path.Dir(name)); asked == nil && disk.Frsize*disk.Bavail < uint64(len(data)) { // version 3 of SFTP has no such error
 			err = fmt.Errorf("%w: %w", syscall.ENOSPC, err)
 		}
-		return errors.Join(err, c.Remove(name+".new"))
+		_ = c.Remove(name + ".new") // one that stays is ignored
+		return err
 	}
-	return c.PosixRename(name+".new", name)
+	if err = rename(c, name+".new", name); err != nil {
+		_ = c.Remove(name + ".new")
+	}
+	return err
+}
+
+// rename replaces a file. The request of SFTP itself refuses that (draft-ietf-secsh-filexfer-02, section 6.5), so without
+// OpenSSH's extension the old file is missing for a moment. Names are hardly ever used twice.
+func rename(c *sftp.Client, old, name string) error {
+	if _, ok := c.HasExtension("posix-rename@openssh.com"); ok {
+		return c.PosixRename(old, name)
+	}
+	err := c.Rename(old, name)
+	if err == nil || errors.Is(err, fs.ErrPermission) {
+		return err
+	}
+	if _, gone := c.Stat(old); gone != nil || c.Remove(name) != nil { // gone: another writer of this name has renamed it
+		return err
+	}
+	return c.Rename(old, name)
 }
 
 // Load implements Storage.
 func (s *sshDir) Load(ctx context.Context, name string, offset, length int64) (out []byte, err error) {
-	err = s.with(ctx, func(c *sftp.Client) error {
+	err = s.with(ctx, "read", name, func(c *sftp.Client) error {
 		f, err := c.Open(s.path(name))
 		if err != nil {
 			return err
@@ -209,7 +229,7 @@ func (s *sshDir) Load(ctx context.Context, name string, offset, length int64) (o
 
 // List implements Storage.
 func (s *sshDir) List(ctx context.Context, dir string) (out []Entry, err error) {
-	err = s.with(ctx, func(c *sftp.Client) error {
+	err = s.with(ctx, "list", dir, func(c *sftp.Client) error {
 		if _, err := c.Stat(s.dir); err != nil {
 			return err
 		}
@@ -235,7 +255,7 @@ func (s *sshDir) List(ctx context.Context, dir string) (out []Entry, err error) 
 
 // Remove implements Storage.
 func (s *sshDir) Remove(ctx context.Context, name string) error {
-	return s.with(ctx, func(c *sftp.Client) error {
+	return s.with(ctx, "remove", name, func(c *sftp.Client) error {
 		if err := c.Remove(s.path(name)); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

@@ -42,49 +42,76 @@ func inEach(t *testing.T, test func(t *testing.T, s Storage, address string)) {
 		defer s.Close()
 		test(t, s, address)
 	})
-	t.Run("SSH", func(t *testing.T) {
-		address := restictest.SSH(t)
-		s, err := SFTP(address)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer s.Close()
-		test(t, s, address)
-	})
+	t.Run("SSH", func(t *testing.T) { overSSH(t, test) })
 }
 
-func TestStorage(t *testing.T) {
-	inEach(t, func(t *testing.T, s Storage, _ string) {
-		ctx := t.Context()
-		if list, err := s.List(ctx, "."); err != nil || len(list) > 0 {
-			t.Errorf("at first there are %v, %v", list, err)
+// overSSH runs a test with a server that has these options of sftp-server(8).
+func overSSH(t *testing.T, test func(t *testing.T, s Storage, address string), options ...string) {
+	address := restictest.SSH(t, options...)
+	s, err := SFTP(address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	test(t, s, address)
+}
+
+func TestStorage(t *testing.T) { inEach(t, testStorage) }
+
+func TestSFTPWithoutExtensions(t *testing.T) {
+	overSSH(t, testStorage, "-P", "posix-rename,fsync,statvfs")
+}
+
+// The error names what was refused, and a file that was there stays.
+func TestRefusalsOfSFTP(t *testing.T) {
+	for _, denied := range []string{"write", "fsync,posix-rename,rename"} {
+		t.Run(denied, func(t *testing.T) {
+			overSSH(t, func(t *testing.T, s Storage, address string) {
+				dir := address[strings.LastIndex(address, ":")+1:]
+				if err := Dir(dir).Save(t.Context(), "file", []byte("old")); err != nil {
+					t.Fatal(err)
+				}
+				if err := s.Save(t.Context(), "file", []byte("newer")); err == nil || err.Error() != "write "+dir+"/file: permission denied" {
+					t.Errorf("the error: %v", err)
+				}
+				if list, err := s.List(t.Context(), "."); err != nil || !slices.Equal(list, []Entry{{"file", 3}}) {
+					t.Errorf("afterwards: %v, %v", list, err)
+				}
+			}, "-P", denied)
+		})
+	}
+}
+
+func testStorage(t *testing.T, s Storage, _ string) {
+	ctx := t.Context()
+	if list, err := s.List(ctx, "."); err != nil || len(list) > 0 {
+		t.Errorf("at first there are %v, %v", list, err)
+	}
+	if _, err := s.Load(ctx, "config", 0, 0); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("a missing file: %v", err)
+	}
+	if err := s.Remove(ctx, "data/aa/none"); err != nil {
+		t.Errorf("remove what is not there: %v", err)
+	}
+	content := random(9, 1<<20)
+	for _, c := range [][]byte{[]byte("old"), nil, content} {
+		if err := s.Save(ctx, "data/aa/one two+three", c); err != nil {
+			t.Fatal(err)
 		}
-		if _, err := s.Load(ctx, "config", 0, 0); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("a missing file: %v", err)
+	}
+	for _, part := range [][2]int64{{0, 0}, {0, 1}, {100_000, 500_000}, {1<<20 - 1, 1}} {
+		got, err := s.Load(ctx, "data/aa/one two+three", part[0], part[1])
+		want := content[part[0]:]
+		if part[1] > 0 {
+			want = want[:part[1]]
 		}
-		if err := s.Remove(ctx, "data/aa/none"); err != nil {
-			t.Errorf("remove what is not there: %v", err)
+		if err != nil || !bytes.Equal(got, want) {
+			t.Errorf("%v: %d bytes, %v", part, len(got), err)
 		}
-		content := random(9, 1<<20)
-		for _, c := range [][]byte{[]byte("old"), nil, content} {
-			if err := s.Save(ctx, "data/aa/one two+three", c); err != nil {
-				t.Fatal(err)
-			}
-		}
-		for _, part := range [][2]int64{{0, 0}, {0, 1}, {100_000, 500_000}, {1<<20 - 1, 1}} {
-			got, err := s.Load(ctx, "data/aa/one two+three", part[0], part[1])
-			want := content[part[0]:]
-			if part[1] > 0 {
-				want = want[:part[1]]
-			}
-			if err != nil || !bytes.Equal(got, want) {
-				t.Errorf("%v: %d bytes, %v", part, len(got), err)
-			}
-		}
-		if _, err := s.Load(ctx, "data/aa/one two+three", 1<<20-10, 20); err == nil {
-			t.Error("bytes after the end were read")
-		}
-	})
+	}
+	if _, err := s.Load(ctx, "data/aa/one two+three", 1<<20-10, 20); err == nil {
+		t.Error("bytes after the end were read")
+	}
 }
 
 // See findings/versitygw-unknown-key-is-404.sh.

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"os/user"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"appliance/raft/needs"
@@ -50,8 +51,8 @@ func port(t testing.TB) string {
 }
 
 // SSH starts a server of SSH and returns the address of a repository in an empty directory. While the test runs, the
-// program ssh reaches this server under every name, has a key for it, and knows it as backup.test.
-func SSH(t testing.TB) (address string) {
+// program ssh reaches this server under every name, has a key for it, and knows it as backup.test. options are those of sftp-server(8).
+func SSH(t testing.TB, options ...string) (address string) {
 	t.Helper()
 	sshd := needs.Tool(t, "sshd", "openssh-server")
 	ssh, keygen := needs.Tool(t, "ssh", "openssh-client"), needs.Tool(t, "ssh-keygen", "openssh-client")
@@ -72,8 +73,8 @@ func SSH(t testing.TB) (address string) {
 		t.Fatal(err)
 	}
 	for name, text := range map[string]string{
-		"sshd_config": fmt.Sprintf("ListenAddress %s:%s\nHostKey %s\nAuthorizedKeysFile %s\nStrictModes no\nUsePAM no\nPidFile none\nPermitRootLogin yes\nSubsystem sftp internal-sftp\n",
-			host, number, in("host"), in("user.pub")),
+		"sshd_config": fmt.Sprintf("ListenAddress %s:%s\nHostKey %s\nAuthorizedKeysFile %s\nStrictModes no\nUsePAM no\nPidFile none\nPermitRootLogin yes\nSubsystem sftp internal-sftp %s\n",
+			host, number, in("host"), in("user.pub"), strings.Join(options, " ")),
 		"ssh_config": fmt.Sprintf("Host backup.test\n  HostKeyAlias backup.test\nHost *\n  HostName %s\n  Port %s\n  IdentityFile %s\n  IdentitiesOnly yes\n  UserKnownHostsFile %s\n",
 			host, number, in("user"), in("known_hosts")),
 		"known_hosts": "backup.test " + string(hostKey),
