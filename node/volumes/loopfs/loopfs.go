@@ -30,6 +30,8 @@ const (
 	blockCountAt = 1024 + 4
 	// resizeFS is EXT4_IOC_RESIZE_FS.
 	resizeFS = 0x40086610
+	// compress and noCOW are FS_COMPR_FL and FS_NOCOW_FL (ioctl_iflags(2)), which exclude each other.
+	compress, noCOW = 0x4, 0x800000
 	// repaired is the exit code of e2fsck(8) for errors that it has corrected.
 	repaired = 1
 	// detachTime is how long a loop device may stay after its last user, for example because udev looks at it.
@@ -53,6 +55,7 @@ func (fs FS) Create(ctx context.Context, size int64) error {
 	}
 	defer os.Remove(f.Name())
 	defer f.Close()
+	inPlace(f)
 	if err := f.Truncate(size); err != nil {
 		return err
 	}
@@ -71,6 +74,14 @@ func (fs FS) Create(ctx context.Context, size int64) error {
 }
 
 func (fs FS) unfinished() string { return fs.File + ".new" }
+
+// inPlace asks that changes of an empty file need no new disk space, like chattr +C. btrfs would put them elsewhere, and
+// fail when others have filled the disk. Most other file systems refuse the flag, and do not need it.
+func inPlace(f *os.File) {
+	if flags, err := unix.IoctlGetUint32(int(f.Fd()), unix.FS_IOC_GETFLAGS); err == nil {
+		_ = unix.IoctlSetPointerInt(int(f.Fd()), unix.FS_IOC_SETFLAGS, int(flags&^compress|noCOW))
+	}
+}
 
 // run runs a program of e2fsprogs.
 func run(ctx context.Context, program string, args ...string) error {

@@ -153,3 +153,28 @@ func TestFullDiskChangesNothing(t *testing.T) {
 		t.Errorf("left: %v", left)
 	}
 }
+
+// Its space was taken at the beginning. Also run it with TEST_FILE_SYSTEM=btrfs, which puts changed data in new places.
+func TestOthersFillTheDisk(t *testing.T) {
+	dir := needs.NewPoweredDisk(t, 400*mib).Dir
+	fs := mounted(t, dir, 64*mib)
+	data := make([]byte, 40*mib)
+	random := rand.NewChaCha8([32]byte{})
+	f, err := os.Create(filepath.Join(fs.Dir, "database"))
+	check(t, err)
+	defer f.Close()
+	other, err := os.Create(filepath.Join(dir, "other"))
+	check(t, err)
+	defer other.Close()
+	for range 3 {
+		random.Read(data)
+		_, err := f.WriteAt(data, 0)
+		check(t, errors.Join(err, f.Sync(), fs.Err()))
+		for err == nil {
+			_, err = other.Write(data[:mib])
+		}
+		if !errors.Is(err, unix.ENOSPC) {
+			t.Fatal(err)
+		}
+	}
+}
