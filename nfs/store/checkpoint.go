@@ -128,7 +128,7 @@ func (v *Volume) load() error {
 	}
 	_, err = replay(v.dir, t.lsn, func(r *Record) error {
 		v.replayed.Add(leastFrame + int64(len(r.Data)))
-		if err := v.redo(r, false); err != nil || v.files.owed() < maxLater/2 {
+		if err := v.redo(r, false); err != nil || v.files.postponed() < maxLater/2 {
 			return err
 		}
 		return v.files.settleEach(v.files.behind, true) // makes room, as the background does later

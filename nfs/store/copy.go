@@ -188,7 +188,7 @@ func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err er
 	}
 	if grows > 0 {
 		v.mu.Lock()
-		err := v.space.requireAbove(v.copyFloor(), grows)
+		err := v.space.requireAbove(v.copyFloor(), grows, len(records))
 		v.mu.Unlock()
 		if err != nil {
 			return 0, nil, err

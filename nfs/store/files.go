@@ -21,6 +21,9 @@ import (
 // file: data and checksums.
 const maxOpenFiles = 512
 
+// fileDirs is the number of directories for data files, and of those for checksum files.
+const fileDirs = 256
+
 // files are the data files of a volume, one per inode that ever had data.
 type files struct {
 	dir    string
@@ -35,6 +38,8 @@ type files struct {
 	lostAt uint64         // no block with sumLost has changed after this LSN
 	log    *wal           // nil until it has been replayed
 	closed atomic.Bool    // no file is opened any more
+
+	unsummed map[Ino]bool // new data files, for which the next checkpoint needs disk space; guarded by mu
 
 	swept   bool // sweep has seen all files from before the start; guarded by mu, like highest
 	highest Ino  // then no inode with a higher number has a data file or a checksum file
@@ -72,11 +77,11 @@ type file struct {
 // newFiles returns the files of the volume in dir.
 func newFiles(dir string) *files {
 	return &files{dir: filepath.Join(dir, "data"), sumDir: filepath.Join(dir, sumsDir), byNo: map[Ino]*file{}, behind: map[Ino]*file{}, due: map[Ino]*file{},
-		isOpen: map[*file]bool{}, unsynced: map[string]bool{}, syncDir: durable.SyncDir}
+		isOpen: map[*file]bool{}, unsummed: map[Ino]bool{}, unsynced: map[string]bool{}, syncDir: durable.SyncDir}
 }
 
 func (fs *files) path(ino Ino) string {
-	return filepath.Join(fs.dir, fmt.Sprintf("%02x", uint64(ino)%256), strconv.FormatUint(uint64(ino), 10))
+	return filepath.Join(fs.dir, fmt.Sprintf("%02x", uint64(ino)%fileDirs), strconv.FormatUint(uint64(ino), 10))
 }
 
 // acquire returns the file of an inode; the caller must release it.
@@ -178,6 +183,9 @@ func (fs *files) handle(ino Ino, f *file, size uint64, create bool) (*os.File, e
 		if h, err = fs.create(ino, fs.path(ino)); err != nil {
 			return nil, err
 		}
+		fs.mu.Lock()
+		fs.unsummed[ino] = true
+		fs.mu.Unlock()
 	}
 	if err != nil {
 		return nil, err
@@ -328,6 +336,7 @@ func (fs *files) remove(ino Ino) error {
 	defer f.once.Unlock()
 	fs.mu.Lock()
 	f.freed = ino
+	delete(fs.unsummed, ino)
 	none := fs.swept && ino > fs.highest
 	fs.mu.Unlock()
 	if none { // as with most lock files and journals; to look for two files takes longer than all else that they cost

@@ -69,8 +69,8 @@ func (fs *files) postpone(ino Ino, f *file, w laterWrite) (room bool) {
 	return fs.later < maxLater
 }
 
-// owed returns the bytes of disk space that postponed data may need.
-func (fs *files) owed() uint64 {
+// postponed returns about the bytes of postponed data, see laterWrite.size.
+func (fs *files) postponed() uint64 {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	return uint64(fs.later)

@@ -303,8 +303,8 @@ func TestPostponedDataOfANewFileIsCopied(t *testing.T) {
 	ino, data := create(t, v, "f"), []byte("text")
 	lsn := execute(t, v, &Record{Op: OpWrite, Ino: ino, Data: data})
 	wait(t, v, lsn)
-	if v.Written() < lsn || v.files.owed() == 0 {
-		t.Errorf("written up to %d of %d, %d bytes are postponed", v.Written(), lsn, v.files.owed())
+	if v.Written() < lsn || v.files.postponed() == 0 {
+		t.Errorf("written up to %d of %d, %d bytes are postponed", v.Written(), lsn, v.files.postponed())
 	}
 	clear(data)
 	if got := content(t, v, ino); string(got) != "text" {

@@ -10,15 +10,21 @@ import (
 
 // space checks for free disk space before anything is logged, so that "no space" has no partial
 // effects. Guarded by the volume's lock.
+//
+// A disk is also full when it has no inodes. So their free share counts as that share of its bytes, if it is the smaller one.
 type space struct {
 	dir     string
 	reserve uint64
 	now     func() time.Time
-	owed    func() uint64 // bytes that were allotted and are not written yet; nil: none
+	owed    func() (bytes, inodes uint64) // that were allotted and are not used yet; nil: none
 	checked time.Time
 	free    uint64 // at the last check, minus what has been allotted since
 	total   uint64
+	inode   float64 // bytes that one counts for, if they are limited
 }
+
+// inodesPerFile are those of its data and its checksums.
+const inodesPerFile = 2
 
 const spaceAge = time.Second
 
@@ -47,8 +53,21 @@ func (v *Volume) marginWith(more uint64) uint64 {
 	return uint64(min(1, (v.used()+float64(more))/float64(s.total)) * float64(min(s.total/20, maxMargin)))
 }
 
-// used estimates the bytes of the volume's files. Sparse ones can make it more than the disk has.
-func (v *Volume) used() float64 { return float64(v.t.bytes) + float64(v.t.files())*bytesPerFile }
+// used estimates the bytes of the volume's files. Sparse and empty ones can make it more than the disk has.
+func (v *Volume) used() float64 {
+	files := float64(v.t.files())
+	return max(float64(v.t.bytes)+files*bytesPerFile, files*inodesPerFile*v.space.inode)
+}
+
+// owed is space.owed: for data that was received or postponed, and for checksum files, which have a block at least.
+func (v *Volume) owed() (bytes, inodes uint64) {
+	fs := v.files
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	withDirs := func(files int) uint64 { return uint64(files + min(files, fileDirs)) }
+	data, sums := withDirs(len(fs.behind)), withDirs(len(fs.behind)+len(fs.unsummed))
+	return uint64(fs.later) + sums*diskBlock + v.received.Load(), data + sums
+}
 
 // floor returns how many bytes a primary leaves free.
 func (v *Volume) floor() uint64 { return v.space.reserve + v.margin() }
@@ -72,7 +91,7 @@ func (v *Volume) FreeForNewCopy() uint64 {
 // require is requireAbove for a change of a client. An exhausted disk stops the volume if a copy can take its place: then
 // the client repeats the change there, and its app gets no error. Called with mu held.
 func (v *Volume) require(reserve, n uint64) error {
-	err := v.space.requireAbove(reserve, n)
+	err := v.space.requireAbove(reserve, n, 1)
 	if err != nil && v.space.free < min(exhausted, v.space.reserve/4) && v.wal.copied() {
 		return v.fail(errors.New("the disk is full"))
 	}
@@ -95,8 +114,9 @@ func (v *Volume) HasSpaceAgain() bool {
 	return errors.Is(cause(v.Err()), syscall.ENOSPC) && Free(v.dir, v.o.Reserve) > 0
 }
 
-// requireAbove allots space for n bytes, which are stored twice: in the log and in the data file.
-func (s *space) requireAbove(reserve, n uint64) error {
+// requireAbove allots space for n bytes, which are stored twice: in the log and in the data file. Each of their records may
+// be the first of a file. Most are not, so that only brings the next check nearer.
+func (s *space) requireAbove(reserve, n uint64, records int) error {
 	want := 2*n + perRecord
 	if now := s.now(); now.Sub(s.checked) > spaceAge || s.free < reserve+16*want {
 		s.refresh(now)
@@ -104,7 +124,7 @@ func (s *space) requireAbove(reserve, n uint64) error {
 	if s.free < reserve+want {
 		return syscall.ENOSPC
 	}
-	s.free -= want
+	s.free -= min(s.free, want+uint64(float64(records)*max(bytesPerFile, inodesPerFile*s.inode)))
 	return nil
 }
 
@@ -114,9 +134,15 @@ func (s *space) refresh(now time.Time) {
 		s.free = 0
 		return
 	}
-	s.checked, s.free, s.total = now, st.Bavail*uint64(st.Bsize), st.Blocks*uint64(st.Bsize)
+	var bytes, inodes uint64
 	if s.owed != nil {
-		s.free -= min(s.free, s.owed())
+		bytes, inodes = s.owed()
+	}
+	s.checked, s.free, s.total = now, st.Bavail*uint64(st.Bsize), st.Blocks*uint64(st.Bsize)
+	s.free -= min(s.free, bytes)
+	if st.Files > 0 && st.Ffree <= st.Files { // else it has no limit
+		s.inode = float64(s.total) / float64(st.Files)
+		s.free = min(s.free, uint64(float64(st.Ffree-min(st.Ffree, inodes))*s.inode))
 	}
 }
 
@@ -131,7 +157,8 @@ func (s *space) usable(reserve uint64) (free, total uint64) {
 	return s.free - min(s.free, reserve), s.total
 }
 
-// Free returns the free space above a reserve (see Options) on the disk with dir, in bytes. dir may be missing.
+// Free returns the free space above a reserve (see Options) on the disk with dir, in bytes; less if inodes are scarcer. dir
+// may be missing.
 func Free(dir string, reserve uint64) uint64 {
 	s := space{dir: dir, now: time.Now}
 	free, total := s.usable(cmp.Or(reserve, DefaultReserve))

@@ -277,12 +277,75 @@ func TestReceivedRecordsUseSpace(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if owed := y.space.owed(); owed < 2*size {
+		if owed, _ := y.space.owed(); owed < 2*size {
 			t.Errorf("%d bytes count", owed)
 		}
 		return apply()
 	})
-	if owed := y.space.owed(); err != nil || owed != 0 {
-		t.Errorf("at the end %d bytes count: %v", owed, err)
+	if owed, inodes := y.space.owed(); err != nil || owed != 2*diskBlock || inodes != 2 { // the checksums, with a directory
+		t.Errorf("then %d bytes and %d inodes count: %v", owed, inodes, err)
+	}
+	err = y.Checkpoint()
+	if owed, inodes := y.space.owed(); err != nil || owed+inodes != 0 {
+		t.Errorf("at the end %d bytes and %d inodes count: %v", owed, inodes, err)
+	}
+}
+
+// A small file needs two inodes and two blocks of the disk, of which it gets one each only at the next checkpoint. With its
+// usual options, ext4 has no more inodes when a quarter of its blocks are used like that.
+func TestSmallFilesLeaveSpaceForOthers(t *testing.T) {
+	needs.Time(t, "thousands of files")
+	const inodes = 8 << 10
+	for short, size := range map[string]uint64{"inodes": inodes * 16 << 10, "blocks": inodes * 2 << 10} {
+		for _, role := range []string{"primary", "delegated", "copy"} {
+			t.Run(short+"/"+role, func(t *testing.T) {
+				disk := needs.Disk(t, fmt.Sprintf("%d,nr_inodes=%d", size, inodes))
+				o := Options{Reserve: size / 20}
+				large, small := open(t, filepath.Join(disk, "large"), o), open(t, filepath.Join(disk, "small"), o)
+				defer crash(large)
+				defer crash(small)
+				primary := large
+				if role == "copy" {
+					primary = open(t, needs.Disk(t, "1g"), Options{})
+					defer crash(primary)
+				} else if role == "delegated" {
+					delegate(t, large)
+				}
+				n := fillWithFiles(t, primary, large)
+				if err := errors.Join(large.Checkpoint(), large.Err()); err != nil {
+					t.Errorf("a checkpoint after %d files: %v", n, err)
+				}
+				var st syscall.Statfs_t
+				if err := syscall.Statfs(disk, &st); err != nil {
+					t.Fatal(err)
+				}
+				if left := min(st.Ffree*100/st.Files, st.Bavail*100/st.Blocks); left < 2 || left > 20 {
+					t.Errorf("after %d files, %d of %d inodes and %d of %d blocks are free", n, st.Ffree, st.Files, st.Bavail, st.Blocks)
+				}
+				if role != "delegated" { // the server ends that long before
+					put(t, small, create(t, small, "f"), 0, []byte("text"))
+				}
+			})
+		}
+	}
+}
+
+// fillWithFiles makes files of one byte until v has no space, which is the primary or its copy. It returns their number.
+func fillWithFiles(t *testing.T, primary, v *Volume) (n int) {
+	for ; ; n++ {
+		a, _, err := primary.Create(Root, fmt.Sprint(n), Record{Kind: proto.Reg})
+		if err == nil {
+			_, err = primary.Write(a.Ino, 0, []byte{1}, false, Origin{})
+		}
+		if err == nil && v != primary && n%50 == 0 {
+			if err = ship(primary, v); err == nil && n%200 == 0 {
+				err = primary.Checkpoint() // a short log is read faster
+			}
+		}
+		if errors.Is(err, syscall.ENOSPC) {
+			return n
+		} else if err != nil {
+			t.Fatalf("file %d: %v", n, err)
+		}
 	}
 }

@@ -195,7 +195,7 @@ func (fs *files) replaceStored(ino Ino, f *file, block uint64, sum uint32) error
 }
 
 func (fs *files) sumPath(ino Ino) string {
-	return filepath.Join(fs.sumDir, fmt.Sprintf("%02x", uint64(ino)%256), strconv.FormatUint(uint64(ino), 10))
+	return filepath.Join(fs.sumDir, fmt.Sprintf("%02x", uint64(ino)%fileDirs), strconv.FormatUint(uint64(ino), 10))
 }
 
 // readBlocks reads whole blocks, and compares them with their checksums.

@@ -100,7 +100,7 @@ func Open(dir string, o Options) (*Volume, error) {
 	v := &Volume{o: o, dir: dir, lock: lock, files: newFiles(dir), stopped: make(chan struct{})}
 	v.Tree = Tree{pins: map[Ino]int{}, maxBytes: o.MaxBytes, clock: o.Now, stop: v.fail,
 		room: v.allot, log: func(r *Record) error { return v.wal.append(r) }, dispose: v.discard}
-	v.space = space{dir: dir, reserve: o.Reserve, now: o.Now, owed: func() uint64 { return v.files.owed() + v.received.Load() }}
+	v.space = space{dir: dir, reserve: o.Reserve, now: o.Now, owed: v.owed}
 	if err := v.load(); err != nil {
 		v.files.close()
 		unlockDir(lock)

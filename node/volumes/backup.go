@@ -261,8 +261,12 @@ func (v *Service) ExplainFull(err error) error {
 	return model.Errorf(model.CodeExhausted, "the disk of this master has too little space").Because("%v", err).Try("%s", fix)
 }
 
-// carefulStep is how many bytes careful reads between two looks at the disk.
-const carefulStep = 16 << 20
+const (
+	// carefulStep is how many bytes careful reads between two looks at the disk.
+	carefulStep = 1 << 20
+	// carefulRoom is what they may need, as a thousand small files with their inodes.
+	carefulRoom = 64 << 20
+)
 
 // careful stops reading before what is read takes the last space from the volumes that apps use, or from the log.
 type careful struct {
@@ -274,8 +278,12 @@ type careful struct {
 func (c *careful) Read(p []byte) (int, error) {
 	if c.allowed <= 0 {
 		disk, err := doctor.ReadDisk(c.dir)
-		if err == nil && disk.Free < max(disk.Size/20, reserve(disk.Size)+4*carefulStep) {
+		switch least := max(disk.Size/20, reserve(disk.Size)+carefulRoom); {
+		case err != nil:
+		case disk.Free < least:
 			err = fmt.Errorf("%w: only %d of %d MiB are free", syscall.ENOSPC, disk.Free>>20, disk.Size>>20)
+		case store.Free(c.dir, least) == 0:
+			err = fmt.Errorf("%w: only %d of %d inodes are free", syscall.ENOSPC, disk.InodesFree, disk.Inodes)
 		}
 		if err != nil {
 			return 0, err

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"net/http"
@@ -86,6 +87,22 @@ func TestCopyThatDoesNotFitLeavesRoomForApps(t *testing.T) {
 	_, err = io.Copy(f, &careful{Reader: rand.NewChaCha8([32]byte{}), dir: dir})
 	if disk, _ := doctor.ReadDisk(dir); model.CodeOf(new(Service).ExplainFull(err)) != model.CodeExhausted || disk.Free < reserve(disk.Size)+32<<20 {
 		t.Errorf("%d MiB are free: %v", disk.Free>>20, err)
+	}
+}
+
+func TestCopyOfSmallFilesLeavesInodesForApps(t *testing.T) {
+	const inodes = 1 << 15
+	dir := needs.Disk(t, fmt.Sprintf("512m,nr_inodes=%d", inodes)) // as on ext4
+	in, entry := &careful{Reader: rand.NewChaCha8([32]byte{}), dir: dir}, make([]byte, 1<<10)
+	var err error
+	for i := 0; err == nil; i++ {
+		if _, err = in.Read(entry); err == nil {
+			name := filepath.Join(dir, fmt.Sprint(i))
+			err = errors.Join(os.WriteFile(name, nil, 0o600), os.WriteFile(name+".sums", nil, 0o600))
+		}
+	}
+	if disk, _ := doctor.ReadDisk(dir); !strings.Contains(err.Error(), "inodes") || disk.InodesFree < inodes/8 {
+		t.Errorf("%d inodes are free: %v", disk.InodesFree, err)
 	}
 }
 
