@@ -39,7 +39,7 @@ type files struct {
 	log    *wal           // nil until it has been replayed
 	closed atomic.Bool    // no file is opened any more
 
-	unsummed map[Ino]bool // new data files, for which the next checkpoint needs disk space; guarded by mu
+	unsummed struct{ files, pieces int } // whose checksums are not stored yet, see recount; guarded by mu
 
 	swept   bool // sweep has seen all files from before the start; guarded by mu, like highest
 	highest Ino  // then no inode with a higher number has a data file or a checksum file
@@ -70,6 +70,7 @@ type file struct {
 	doomed    uint64            // LSN of the record that frees the file, if it had postponed data then
 	stale     blocks            // changed since the last checkpoint
 	closing   blocks            // blocks whose checksums the running checkpoint stores
+	pieces    int               // of both, as files.unsummed has them
 	recent    map[uint64]uint32 // checksums of both kinds of blocks, see recent.go
 	damaged   []uint64          // blocks, sorted; see damage.go
 }
@@ -77,7 +78,7 @@ type file struct {
 // newFiles returns the files of the volume in dir.
 func newFiles(dir string) *files {
 	return &files{dir: filepath.Join(dir, "data"), sumDir: filepath.Join(dir, sumsDir), byNo: map[Ino]*file{}, behind: map[Ino]*file{}, due: map[Ino]*file{},
-		isOpen: map[*file]bool{}, unsummed: map[Ino]bool{}, unsynced: map[string]bool{}, syncDir: durable.SyncDir}
+		isOpen: map[*file]bool{}, unsynced: map[string]bool{}, syncDir: durable.SyncDir}
 }
 
 func (fs *files) path(ino Ino) string {
@@ -183,9 +184,6 @@ func (fs *files) handle(ino Ino, f *file, size uint64, create bool) (*os.File, e
 		if h, err = fs.create(ino, fs.path(ino)); err != nil {
 			return nil, err
 		}
-		fs.mu.Lock()
-		fs.unsummed[ino] = true
-		fs.mu.Unlock()
 	}
 	if err != nil {
 		return nil, err
@@ -336,7 +334,7 @@ func (fs *files) remove(ino Ino) error {
 	defer f.once.Unlock()
 	fs.mu.Lock()
 	f.freed = ino
-	delete(fs.unsummed, ino)
+	fs.recount(f)
 	none := fs.swept && ino > fs.highest
 	fs.mu.Unlock()
 	if none { // as with most lock files and journals; to look for two files takes longer than all else that they cost

@@ -59,14 +59,13 @@ func (v *Volume) used() float64 {
 	return max(float64(v.t.bytes)+files*bytesPerFile, files*inodesPerFile*v.space.inode)
 }
 
-// owed is space.owed: for data that was received or postponed, and for checksum files, which have a block at least.
+// owed is space.owed: the most that received and postponed data may need, and the checksums of the next checkpoint.
 func (v *Volume) owed() (bytes, inodes uint64) {
 	fs := v.files
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	withDirs := func(files int) uint64 { return uint64(files + min(files, fileDirs)) }
-	data, sums := withDirs(len(fs.behind)), withDirs(len(fs.behind)+len(fs.unsummed))
-	return uint64(fs.later) + sums*diskBlock + v.received.Load(), data + sums
+	files, dirs := len(fs.behind)+fs.unsummed.files, min(len(fs.behind), fileDirs)+min(fs.unsummed.files, fileDirs)
+	return uint64(fs.later+(fs.unsummed.pieces+dirs)*diskBlock) + v.received.Load(), uint64(files + dirs)
 }
 
 // floor returns how many bytes a primary leaves free.

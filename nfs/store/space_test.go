@@ -282,7 +282,7 @@ func TestReceivedRecordsUseSpace(t *testing.T) {
 		}
 		return apply()
 	})
-	if owed, inodes := y.space.owed(); err != nil || owed != 2*diskBlock || inodes != 2 { // the checksums, with a directory
+	if owed, inodes := y.space.owed(); err != nil || owed > size/32 || inodes != 2 { // the checksums, with a directory
 		t.Errorf("then %d bytes and %d inodes count: %v", owed, inodes, err)
 	}
 	err = y.Checkpoint()
@@ -296,13 +296,13 @@ func TestReceivedRecordsUseSpace(t *testing.T) {
 func TestSmallFilesLeaveSpaceForOthers(t *testing.T) {
 	needs.Time(t, "thousands of files")
 	const inodes = 8 << 10
-	for short, size := range map[string]uint64{"inodes": inodes * 16 << 10, "blocks": inodes * 2 << 10} {
-		for _, role := range []string{"primary", "delegated", "copy"} {
+	for short, size := range map[string]uint64{"inodes": inodes * 16 << 10, "blocks": inodes * 3 << 10} {
+		for _, role := range []string{"primary", "restarted", "delegated", "copy"} {
 			t.Run(short+"/"+role, func(t *testing.T) {
 				disk := needs.Disk(t, fmt.Sprintf("%d,nr_inodes=%d", size, inodes))
 				o := Options{Reserve: size / 20}
 				large, small := open(t, filepath.Join(disk, "large"), o), open(t, filepath.Join(disk, "small"), o)
-				defer crash(large)
+				defer func() { crash(large) }()
 				defer crash(small)
 				primary := large
 				if role == "copy" {
@@ -311,7 +311,15 @@ func TestSmallFilesLeaveSpaceForOthers(t *testing.T) {
 				} else if role == "delegated" {
 					delegate(t, large)
 				}
-				n := fillWithFiles(t, primary, large)
+				n := fillWithFiles(t, primary, large, 0)
+				if role == "restarted" {
+					if err := large.Sync(); err != nil {
+						t.Fatal(err)
+					}
+					crash(large)
+					large = open(t, filepath.Join(disk, "large"), o)
+					n = fillWithFiles(t, large, large, n+1)
+				}
 				if err := errors.Join(large.Checkpoint(), large.Err()); err != nil {
 					t.Errorf("a checkpoint after %d files: %v", n, err)
 				}
@@ -319,7 +327,7 @@ func TestSmallFilesLeaveSpaceForOthers(t *testing.T) {
 				if err := syscall.Statfs(disk, &st); err != nil {
 					t.Fatal(err)
 				}
-				if left := min(st.Ffree*100/st.Files, st.Bavail*100/st.Blocks); left < 2 || left > 20 {
+				if left := min(st.Ffree*100/st.Files, st.Bavail*100/st.Blocks); left < 2 || left > 25 { // estimates are on the safe side
 					t.Errorf("after %d files, %d of %d inodes and %d of %d blocks are free", n, st.Ffree, st.Files, st.Bavail, st.Blocks)
 				}
 				if role != "delegated" { // the server ends that long before
@@ -330,8 +338,35 @@ func TestSmallFilesLeaveSpaceForOthers(t *testing.T) {
 	}
 }
 
-// fillWithFiles makes files of one byte until v has no space, which is the primary or its copy. It returns their number.
-func fillWithFiles(t *testing.T, primary, v *Volume) (n int) {
+// Blocks that are far apart need a block each in the checksum file. What is removed needs none.
+func TestScatteredWritesLeaveSpaceForChecksums(t *testing.T) {
+	v := open(t, needs.Disk(t, "16m"), Options{})
+	defer crash(v)
+	for _, removed := range []bool{true, false} {
+		ino := create(t, v, "f")
+		var err error
+		for off := uint64(0); err == nil; off += 4 << 20 {
+			_, err = v.Write(ino, off, []byte{1}, false, Origin{})
+		}
+		if err != syscall.ENOSPC {
+			t.Fatal(err)
+		}
+		if removed {
+			if _, err = v.Remove(Root, "f", Origin{}); err == nil {
+				v.emptyTrash(t.Context())
+			}
+		} else {
+			err = v.Checkpoint()
+		}
+		if bytes, inodes := v.owed(); err != nil || bytes+inodes > 0 {
+			t.Errorf("removed %v: %d bytes and %d inodes count: %v", removed, bytes, inodes, err)
+		}
+	}
+}
+
+// fillWithFiles makes files of one byte until v has no space, which is the primary or its copy. They are numbered from
+// n on; it returns the last number.
+func fillWithFiles(t *testing.T, primary, v *Volume, n int) int {
 	for ; ; n++ {
 		a, _, err := primary.Create(Root, fmt.Sprint(n), Record{Kind: proto.Reg})
 		if err == nil {

@@ -55,7 +55,20 @@ func (fs *files) changed(f *file, off, n uint64) (wait bool) {
 		wait = wait || f.closing.has(i) && !f.stale.has(i)
 		f.stale.add(i)
 	}
+	fs.recount(f)
 	return wait
+}
+
+// recount updates files.unsummed after a file's changed blocks. For each word of those sets, a checkpoint needs at most
+// one new block of a checksum file. Called with mu held.
+func (fs *files) recount(f *file) {
+	n := len(f.stale.single) + len(f.closing.single)
+	if f.freed != 0 {
+		n = 0
+	}
+	fs.unsummed.files += min(n, 1) - min(f.pieces, 1)
+	fs.unsummed.pieces += n - f.pieces
+	f.pieces = n
 }
 
 // cut marks the stored checksums of all blocks from size on as invalid.

@@ -44,13 +44,13 @@ func (fs *files) sync(ctx context.Context, dirty map[Ino]*file) error {
 	fs.unsynced[fs.dir], fs.unsynced[fs.sumDir] = true, true
 	for ino, f := range dirty {
 		if ctx.Err() != nil {
-			fs.giveBack(ino, f, false)
+			fs.giveBack(f, false)
 			continue
 		}
 		fs.unsynced[filepath.Dir(fs.path(ino))], fs.unsynced[filepath.Dir(fs.sumPath(ino))] = true, true
 		all.Go(func() error {
 			err := fs.syncFile(ino, f)
-			fs.giveBack(ino, f, err == nil)
+			fs.giveBack(f, err == nil)
 			if errors.Is(err, syscall.ENOSPC) { // must not hide errors that stop the volume
 				full.Store(true)
 				return nil
@@ -65,16 +65,15 @@ func (fs *files) sync(ctx context.Context, dirty map[Ino]*file) error {
 }
 
 // giveBack ends the part of a checkpoint for a file of takeDirty. If that was not synced, the next checkpoint takes it.
-func (fs *files) giveBack(ino Ino, f *file, synced bool) {
+func (fs *files) giveBack(f *file, synced bool) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	if !synced {
 		f.stale.merge(f.closing)
 		f.dirty = true
-	} else {
-		delete(fs.unsummed, ino)
 	}
 	f.closing, f.taken = noBlocks(), false
+	fs.recount(f)
 	all := f.recent
 	f.recent = map[uint64]uint32{} // to delete from a map frees no memory
 	for b, sum := range all {
