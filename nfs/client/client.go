@@ -90,7 +90,7 @@ type Client struct {
 	taking   atomic.Bool                // an attempt is running
 	ring     ring                       // of the present delegation; guarded by its mu
 	synced   inodes                     // files that were synced since they were removed or truncated last
-	unsaved  inodes                     // files and directories with lost changes that nobody has heard of yet
+	unsaved  inodes                     // closed files and directories with lost changes that nobody has heard of yet
 	periods  atomic.Uint64              // number of delegations until now
 	returned atomic.Int64               // time of the last return, in nanoseconds since the epoch
 }

@@ -532,7 +532,6 @@ func (c *Client) reopen(lost *delegation) error {
 		for _, ch := range lost.queue {
 			c.spoil(uint64(ch.r.Ino), syscall.EIO)
 			if ch.r.Op != store.OpWrite {
-				c.unsaved.add(ch.r.Ino)
 				c.unsaved.add(ch.r.Dir)
 				c.unsaved.add(ch.r.Dir2)
 			}
@@ -565,12 +564,13 @@ func (c *Client) reopen(lost *delegation) error {
 	return nil
 }
 
-// spoil makes the next fsync of each opener of a file fail.
+// spoil makes the next fsync of each opener of a file fail, or that of the next one.
 func (c *Client) spoil(fileid uint64, cause syscall.Errno) {
 	c.smu.Lock()
+	defer c.smu.Unlock()
 	f := c.files[fileid]
-	c.smu.Unlock()
 	if f == nil {
+		c.unsaved.add(store.Ino(fileid))
 		return
 	}
 	f.mu.Lock()

@@ -9,6 +9,7 @@ import (
 
 	"appliance/nfs/lockrange"
 	"appliance/nfs/proto"
+	"appliance/nfs/store"
 )
 
 // openState is one open on the server. Each has a separate owner, so that a late CLOSE never
@@ -36,7 +37,7 @@ type File struct {
 	users int           // references to the struct; guarded by Client.smu
 	refs  int           // openers; guarded by life
 
-	mu      sync.Mutex // guards the fields below; never held during a request
+	mu      sync.Mutex // guards the fields below; after Client.smu; never held during a request
 	open    *openState
 	locks   map[string]*heldLocks // by owner
 	pending []*pendingWrite
@@ -91,6 +92,9 @@ func (c *Client) file(fileid uint64, fh []byte) *File {
 		f = &File{c: c, fileid: fileid, fh: fh, locks: map[string]*heldLocks{}, failed: map[string]bool{}, killed: map[string]chan struct{}{},
 			turns: map[string]*turn{}, committing: make(chan struct{}, 1), life: make(chan struct{}, 1)}
 		c.files[fileid] = f
+		if c.unsaved.remove(store.Ino(fileid)) {
+			f.spoil(syscall.EIO)
+		}
 	}
 	f.users++
 	return f
@@ -109,8 +113,14 @@ func (c *Client) lockedFile(by Caller, fileid uint64, fh []byte) (*File, error) 
 func (c *Client) drop(f *File) {
 	c.smu.Lock()
 	defer c.smu.Unlock()
-	if f.users--; f.users == 0 {
-		delete(c.files, f.fileid)
+	if f.users--; f.users > 0 {
+		return
+	}
+	delete(c.files, f.fileid)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.spoiled {
+		c.unsaved.add(store.Ino(f.fileid))
 	}
 }
 
