@@ -1,6 +1,7 @@
 package mount
 
 import (
+	"bytes"
 	"os"
 	"syscall"
 	"testing"
@@ -60,5 +61,23 @@ func TestLossOutlastsTheLastClose(t *testing.T) {
 			t.Errorf("fsync: %v, want %v", err, want)
 		}
 		must(t, f.Close())
+	}
+}
+
+func TestRefusedWriteIsNotReadBack(t *testing.T) {
+	t.Parallel()
+	v, dir := smallVolume(t, false)
+	old := bytes.Repeat([]byte("o"), 20000)
+	must(t, os.WriteFile(dir+"/f", old, 0o644))
+	f, err := os.OpenFile(dir+"/f", os.O_RDWR, 0)
+	must(t, err)
+	defer f.Close()
+	v.fill()
+	for _, w := range []struct{ off, n int }{{0, 8192}, {100, 10}, {4000, 10000}, {len(old) - 10, 5000}} {
+		_, err = f.WriteAt(make([]byte, w.n), int64(w.off))
+		wantErr(t, err, syscall.ENOSPC)
+		if got, err := os.ReadFile(dir + "/f"); !bytes.Equal(got, old) {
+			t.Fatalf("the file has changed by a refused write of %d bytes at %d: %v", w.n, w.off, err)
+		}
 	}
 }

@@ -175,15 +175,15 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 	if err == nil && (h.sync || in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0) {
 		err = h.f.Commit(w)
 	}
-	if err != nil {
-		return 0, status(err)
-	}
 	if h.flags&fuse.FOPEN_DIRECT_IO != 0 {
 		fs.outdate(h.ino)
 	} else if !paged {
-		fs.repair(in.Pid, h.ino, in.Offset, in.Offset+uint64(len(data)))
+		fs.repair(in.Pid, h.ino, in.Offset, in.Offset+uint64(len(data)), err != nil)
 	}
 	fs.forget(h, in.Offset, len(data), paged)
+	if err != nil {
+		return 0, status(err)
+	}
 	return uint32(len(data)), fuse.OK
 }
 

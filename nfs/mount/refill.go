@@ -79,11 +79,12 @@ func (fs *fileSystem) filling(thread uint32, h *handle, off uint64, n int) {
 }
 
 // repair is called before the reply to a write(2) through the page cache, of which a file has one at a time. The kernel has
-// changed its pages before the request. If they were dropped and read again meanwhile, they have the old data.
+// changed its pages before the request. If they were dropped and read again meanwhile, they have the old data. After a
+// refused write they have data that the volume lacks.
 //
 // If the write ends in a page that was not cached, that is locked until the reply. It is not known whether it was, so the
 // wait is short. Without a version that is the usual case, and this page is left to forget.
-func (fs *fileSystem) repair(thread uint32, ino, off, end uint64) {
+func (fs *fileSystem) repair(thread uint32, ino, off, end uint64, refused bool) {
 	page, limit := uint64(os.Getpagesize()), repairTime
 	fs.mu.Lock()
 	d := fs.cached[ino]
@@ -95,6 +96,9 @@ func (fs *fileSystem) repair(thread uint32, ino, off, end uint64) {
 		end = unlocked
 	}
 	from, to := end, off
+	if refused {
+		from, to = off, end
+	}
 	for _, f := range d.fills {
 		if f.thread == thread && thread != 0 { // it has read before it changed the last page
 			f.to = min(f.to, unlocked)
