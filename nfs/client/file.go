@@ -422,6 +422,13 @@ func (f *File) spoil(cause syscall.Errno) {
 	f.losses++
 }
 
+// Losses returns how often data was lost whose write had succeeded.
+func (f *File) Losses() uint64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.losses
+}
+
 // hears reports whether an opener has to hear of that. Only an fsync settles it: a close may be that of a child process,
 // which has inherited the file and ignores the result. Called with mu held.
 func (f *File) hears(o *Opener, syncs bool) (news bool) {

@@ -185,6 +185,11 @@ func (f *File) Commit(by Caller) error {
 	return do0(f.c, by, func(d *delegation) error { return d.fsync(by, f) }, func() error { return f.fsync(by) })
 }
 
+// Deliver returns when the server has executed or refused all previous writes.
+func (f *File) Deliver(by Caller) error {
+	return do0(f.c, by, func(d *delegation) error { return d.deliver(by, f) }, func() error { return nil })
+}
+
 // Sync returns when all names and attributes are durable, or returns an error, once, if changes in the directory are
 // lost.
 func (c *Client) Sync(by Caller, dir []byte) error {

@@ -2,7 +2,12 @@ package mount
 
 import (
 	"bytes"
+	"errors"
+	"fmt"
+	"io"
 	"os"
+	"os/exec"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -78,6 +83,65 @@ func TestRefusedWriteIsNotReadBack(t *testing.T) {
 		wantErr(t, err, syscall.ENOSPC)
 		if got, err := os.ReadFile(dir + "/f"); !bytes.Equal(got, old) {
 			t.Fatalf("the file has changed by a refused write of %d bytes at %d: %v", w.n, w.off, err)
+		}
+	}
+}
+
+// refusedMap has the write of a page refused, and uses it again. It waits for a line before each step.
+const refusedMap = `
+import mmap, os, sys
+fd = os.open(sys.argv[1], os.O_RDWR)
+m = mmap.mmap(fd, 0)
+def step(): print(flush=True); input()
+def drop(): m.madvise(mmap.MADV_DONTNEED); os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+m[0] = ord("n")
+step()
+try: m.flush()
+except OSError: step()
+if sys.argv[2] == "exit": sys.exit()
+if sys.argv[2] == "again": m[1] = ord("n"); m.flush()
+drop()
+print(chr(m[-1]), end="", flush=True)
+print(chr(m[0]), end="")
+`
+
+func TestMapDoesNotGoBackToOlderData(t *testing.T) {
+	t.Parallel()
+	python := needs.Tool(t, "python3", "python3")
+	for _, alone := range []bool{true, false} {
+		for _, c := range []struct{ then, read, end, stored string }{
+			{"read", "o", "signal: bus error", "oo"},
+			{"again", "on", "exit status 0", "nn"},
+			{"exit", "", "exit status 0", "oo"},
+		} {
+			t.Run(fmt.Sprint(c.then, ",alone=", alone), func(t *testing.T) {
+				v, dir := smallVolume(t, alone)
+				must(t, os.WriteFile(dir+"/f", bytes.Repeat([]byte("o"), 2*os.Getpagesize()), 0o644))
+				cmd := exec.Command(python, "-c", refusedMap, dir+"/f", c.then)
+				cmd.Dir, cmd.Stderr = t.TempDir(), t.Output()
+				in, err := cmd.StdinPipe()
+				must(t, err)
+				defer in.Close()
+				out, err := cmd.StdoutPipe()
+				must(t, errors.Join(err, cmd.Start()))
+				step := func(do func()) {
+					_, err := out.Read(make([]byte, 1))
+					must(t, err)
+					do()
+					fmt.Fprintln(in)
+				}
+				var free func()
+				step(func() { free = v.fill() })
+				step(free)
+				read, _ := io.ReadAll(out)
+				if _ = cmd.Wait(); string(read) != c.read || !strings.HasPrefix(cmd.ProcessState.String(), c.end) {
+					t.Errorf("the program has read %q, %v; want %q, %s", read, cmd.ProcessState, c.read, c.end)
+				}
+				released()
+				if got, err := os.ReadFile(dir + "/f"); !bytes.HasPrefix(got, []byte(c.stored)) {
+					t.Errorf("the next one reads %.2q, %v; want %q", got, err, c.stored)
+				}
+			})
 		}
 	}
 }

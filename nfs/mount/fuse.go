@@ -46,6 +46,7 @@ type node struct {
 	mappable int // of these, see handle
 	size     knownSize
 	data     cachedData
+	maps     mapWrites
 	setuid   bool       // its last known mode has setuidBits
 	last     *fuse.Attr // of what can be open without keeping its inode: a directory, pipe or socket
 

@@ -52,7 +52,8 @@ func (fs *fileSystem) take(fh uint64) *handle {
 			n.mappable--
 		}
 		if n.opens--; n.opens == 0 {
-			n.file = nil
+			n.data.outdated = n.data.outdated || h.f.Losses() > 0 || !n.maps.lost.Empty() // the volume lacks cached data
+			n.file, n.maps = nil, mapWrites{}
 			if n.lookups == 0 {
 				delete(fs.nodes, h.ino)
 			}
@@ -137,6 +138,9 @@ func (fs *fileSystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) 
 	asked := fs.changes.Load()
 	fs.filling(in.Pid, h, in.Offset, len(buf))
 	n, err := h.f.Read(h.asAny(by), in.Offset, buf)
+	if err == nil {
+		err = fs.checkMapped(by, h, in.Offset, in.Offset+uint64(len(buf)))
+	}
 	if err != nil {
 		return 0, status(err)
 	}
@@ -167,9 +171,12 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 	defer fs.resized(fs.resizing(h.ino, in.Offset+uint64(len(data)), false), &st)
 	var err error
 	paged := in.WriteFlags&fuse.WRITE_CACHE != 0
-	if !paged && in.Flags&syscall.O_APPEND != 0 {
+	switch {
+	case paged:
+		err = fs.writeMapped(w, h, in.Offset, data)
+	case in.Flags&syscall.O_APPEND != 0:
 		err = h.f.Append(w, data)
-	} else {
+	default:
 		err = h.f.Write(w, in.Offset, data)
 	}
 	if err == nil && (h.sync || in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0) {

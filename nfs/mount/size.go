@@ -2,6 +2,7 @@ package mount
 
 import (
 	"math"
+	"os"
 
 	"appliance/nfs/proto"
 
@@ -35,6 +36,9 @@ func (fs *fileSystem) resizing(ino, end uint64, cut bool) sizeChange {
 	}
 	if n.size.changing++; cut {
 		n.data.noWrite()
+	}
+	if cut && end < uint64(os.Getpagesize()) { // the file begins anew; SQLite leaves three bytes
+		n.maps = mapWrites{}
 	}
 	return sizeChange{&n.size, end, cut}
 }
