@@ -418,3 +418,27 @@ func TestTooManyLockedRanges(t *testing.T) {
 		must(t, lock(2*lockrange.Max))
 	})
 }
+
+func TestChangesOfWhatIsRemoved(t *testing.T) {
+	aloneAndShared(t, func(t *testing.T, dir string) {
+		must(t, errors.Join(unix.Mkfifo(dir+"/pipe", 0o600), os.Mkdir(dir+"/dir", 0o755)))
+		for name, flag := range map[string]int{"/pipe": os.O_RDWR, "/dir": os.O_RDONLY} {
+			f, err := os.OpenFile(dir+name, flag, 0)
+			must(t, err)
+			defer f.Close()
+			fd := int(f.Fd())
+			must(t, errors.Join(f.Chown(3, -1), os.Remove(dir+name)))
+			must(t, errors.Join(f.Chown(-1, 4), f.Chmod(0o711), unix.Futimes(fd, []unix.Timeval{{Sec: 5}, {Sec: 6}})))
+			var st unix.Stat_t
+			must(t, unix.Fstat(fd, &st))
+			if st.Uid != 3 || st.Gid != 4 || st.Mode&0o7777 != 0o711 || st.Atim.Sec != 5 || st.Mtim.Sec != 6 || st.Nlink != 0 {
+				t.Errorf("%s: %+v", name, st)
+			}
+			if name == "/dir" {
+				wantErr(t, unix.Fremovexattr(fd, "user.a"), unix.ENODATA)
+				wantErr(t, unix.Fsetxattr(fd, "user.a", nil, unix.XATTR_REPLACE), unix.ENODATA)
+				must(t, unix.Fsetxattr(fd, "user.a", nil, 0))
+			}
+		}
+	})
+}

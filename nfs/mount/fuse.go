@@ -263,7 +263,7 @@ func (fs *fileSystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *f
 	set := setAttr(in)
 	if in.Valid&fuse.FATTR_KILL_SUIDGID != 0 {
 		if err := fs.withoutSetuid(by, in.NodeId, &set); err != nil {
-			return fs.statusOfNode(&in.InHeader, err)
+			return fs.setRemoved(in, fs.statusOfNode(&in.InHeader, err), &out.Attr)
 		}
 	}
 	if in.Valid&fuse.FATTR_SIZE != 0 {
@@ -271,11 +271,45 @@ func (fs *fileSystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *f
 	}
 	a, err := fs.c.Setattr(by, fh, f, set)
 	if err != nil {
-		return fs.statusOfNode(&in.InHeader, err)
+		return fs.setRemoved(in, fs.statusOfNode(&in.InHeader, err), &out.Attr)
 	}
 	fs.noteMode(&a)
 	fs.fill(&a, &out.Attr)
 	out.SetTimeout(fs.validFor(&out.Attr))
+	fs.keepAttr(in.NodeId, out.Attr)
+	return fuse.OK
+}
+
+// keepAttr stores attributes for removedAttr.
+func (fs *fileSystem) keepAttr(ino uint64, a fuse.Attr) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	if n := fs.nodes[ino]; n != nil && n.last != nil {
+		*n.last = a
+	}
+}
+
+// setRemoved is called when the server has refused a change with st. It makes that in removedAttr, if the node has those.
+func (fs *fileSystem) setRemoved(in *fuse.SetAttrIn, st fuse.Status, a *fuse.Attr) fuse.Status {
+	if st != fuse.Status(syscall.ESTALE) || fs.removedAttr(in.NodeId, a) != fuse.OK {
+		return st
+	}
+	if mode, ok := in.GetMode(); ok {
+		a.Mode = a.Mode&syscall.S_IFMT | mode
+	}
+	if uid, ok := in.GetUID(); ok {
+		a.Uid = uid
+	}
+	if gid, ok := in.GetGID(); ok {
+		a.Gid = gid
+	}
+	if t, ok := in.GetATime(); ok {
+		a.SetTimes(&t, nil, nil)
+	}
+	if t, ok := in.GetMTime(); ok {
+		a.SetTimes(nil, &t, nil)
+	}
+	fs.keepAttr(in.NodeId, *a)
 	return fuse.OK
 }
 

@@ -82,5 +82,8 @@ func (fs *fileSystem) changeXattr(cancel <-chan struct{}, h *fuse.InHeader, name
 	if err == nil {
 		err = fs.c.SetXattr(wait(cancel, h), fh, name, value, how)
 	}
-	return fs.statusOfNode(h, err)
+	if how == proto.XattrReplace || how == proto.XattrRemove {
+		return fs.xattrStatus(h, err, fuse.ENODATA)
+	}
+	return fs.xattrStatus(h, err, fuse.OK)
 }
