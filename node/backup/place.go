@@ -122,6 +122,8 @@ func (p Place) explain(err error) error {
 	}
 	out := model.Errorf(model.CodeUnavailable, "the backups in %s cannot be used", p.Repository).Because("%v", err)
 	switch overSSH := strings.HasPrefix(p.Repository, sftp); {
+	case errors.Is(err, restic.ErrStalled):
+		out = out.Try("see whether the server or its disk hangs, and whether the network to it carries large packets and at least 500 kbit/s; then repeat the command")
 	case overSSH && restic.Unreachable(err):
 		out = out.Try("see whether the server runs, and log in once as root on this master with the program ssh, which must know the host and have a key without a passphrase")
 	case overSSH:

@@ -19,10 +19,16 @@ type remote struct {
 const (
 	// callTimeout is enough for a full pack at 500 kbit/s.
 	callTimeout = 5 * time.Minute
+	// retryTime is for how long a call is repeated. Apps may be frozen meanwhile, and the lock does not limit that: a network
+	// that loses only large packets lets it be renewed.
+	retryTime = 2 * callTimeout
 	// The pauses between attempts double from firstPause on. With the last one, a call lasts a minute.
 	firstPause = 250 * time.Millisecond
 	lastPause  = 32 * time.Second
 )
+
+// ErrStalled is for a call to a server that has reached its timeout.
+var ErrStalled = errors.New("a transfer has not ended within " + callTimeout.String())
 
 // temporary wraps an error whose reason may pass: no connection, or an overloaded server.
 type temporary struct{ error }
@@ -40,15 +46,18 @@ func Proven(s Storage) {
 }
 
 func (r *remote) try(ctx context.Context, call func(context.Context) error) error {
-	for pause := firstPause; ; pause *= 2 {
-		once, cancel := context.WithTimeout(ctx, callTimeout)
+	for pause, began := firstPause, time.Now(); ; pause *= 2 {
+		once, cancel := context.WithTimeoutCause(ctx, callTimeout, ErrStalled)
 		err := call(once)
 		cancel()
 		if !errors.As(err, new(temporary)) {
 			r.answered.Store(true)
 			return err
 		}
-		if !r.answered.Load() && !fromS3(err) || pause > lastPause || sleep.For(ctx, pause) != nil {
+		if errors.Is(context.Cause(once), ErrStalled) { // err only says how the call was cut
+			err = temporary{ErrStalled}
+		}
+		if !r.answered.Load() && !fromS3(err) || pause > lastPause || time.Since(began) >= retryTime || sleep.For(ctx, pause) != nil {
 			return err
 		}
 	}

@@ -550,3 +550,23 @@ func TestRootOfAServerAsRepository(t *testing.T) {
 		t.Errorf("%v, %v", list, err)
 	}
 }
+
+// Small files get through, so the lock is renewed. Apps are frozen until the call ends.
+func TestStalledTransferIsGivenUp(t *testing.T) {
+	for stalls, want := range map[int]error{1: nil, 100: ErrStalled} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &remote{Storage: &calls{save: func(ctx context.Context, _ string, _ []byte) error {
+				if stalls--; stalls < 0 {
+					return nil
+				}
+				<-ctx.Done()
+				return temporary{ctx.Err()}
+			}}}
+			Proven(s)
+			began := time.Now()
+			if err := s.Save(t.Context(), "x", nil); !errors.Is(err, want) || time.Since(began) > 11*time.Minute {
+				t.Errorf("after %s: %v, want %v", time.Since(began), err, want)
+			}
+		})
+	}
+}
