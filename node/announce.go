@@ -78,8 +78,13 @@ func (n *Node) boot(ctx context.Context) string {
 
 // goodbye tells the cluster that this node stops normally and that its
 // containers keep running, so that they are not replaced for a while. Before that, it
-// hands its volumes to other masters.
+// ends its backups and hands its volumes to other masters.
 func (n *Node) goodbye() {
+	if n.voter != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), endBackupsTime)
+		defer cancel()
+		n.api.EndBackups(ctx)
+	}
 	n.volumes.Leave()
 	if !n.cfg.RunsApps() || command.ClusterLevel(n.store.Snapshot()) < 3 {
 		return
@@ -90,6 +95,9 @@ func (n *Node) goodbye() {
 		n.log.Warn("the cluster does not know that this node was stopped normally; it replaces the tasks after a minute", "err", err)
 	}
 }
+
+// endBackupsTime is what stopGrace leaves for them. A backup that needs longer ends like one of a lost master.
+const endBackupsTime = 3 * time.Second
 
 // goodbyeTime limits the attempt, which fails without a leader.
 const goodbyeTime = time.Second

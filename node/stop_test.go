@@ -4,9 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -14,6 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"appliance/node/api"
 	"appliance/node/config"
 	"appliance/node/ingress"
 	"appliance/node/trust"
@@ -130,4 +134,58 @@ func TestStopThatWaitsForAVisitor(t *testing.T) {
 	}
 	visitor.Close()
 	until("the node ends", ended.Load)
+}
+
+// A lock that stays makes --keep fail for 30 minutes, or all backups.
+func TestStopEndsABackupInOrder(t *testing.T) {
+	needs.Root(t)
+	needs.Tool(t, "ip", "iproute2")
+	if os.Getenv(machineEnv) == "" {
+		t.Parallel()
+		if err := asMachine(t, "only").Run(); err != nil {
+			t.Fatal(err)
+		}
+		return
+	}
+	configure(t, "ip link add eth0 type veth peer name hub; ip link set hub up")
+	c, repo := plugged(t, 1), t.TempDir()
+	if _, err := trust.Init(c, founding); err != nil {
+		t.Fatal(err)
+	}
+	var node sync.WaitGroup
+	defer node.Wait()
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	node.Go(func() {
+		if err := Start(ctx, c.Data, c.Run, "v1", "error"); err != nil {
+			t.Error(err)
+		}
+	})
+	client := http.Client{Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) {
+		return net.Dial("unix", filepath.Join(c.Run, "api.sock"))
+	}}}
+	locks := func() []string { found, _ := filepath.Glob(repo + "/locks/*"); return found }
+	var steps io.Reader
+	for end := time.Now().Add(busyLimit); len(locks()) == 0; time.Sleep(5 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatal("no backup has begun")
+		}
+		if steps != nil {
+			continue
+		}
+		resp, err := client.Post("http://node"+api.Prefix+"/backups", "application/json", strings.NewReader(`{"repository": "`+repo+`", "password": "long enough"}`))
+		if err == nil {
+			defer resp.Body.Close()
+			if resp.StatusCode == http.StatusOK {
+				steps = resp.Body
+			}
+		}
+	}
+	stop()
+	node.Wait()
+	left := locks()
+	said, err := io.ReadAll(steps)
+	if explained := regexp.MustCompile(`being stopped|"result"`); len(left) > 0 || !explained.Match(said) { // on a busy machine it may be complete
+		t.Errorf("locks: %v, answer: %s, %v", left, said, err)
+	}
 }

@@ -107,9 +107,36 @@ func steps[T any](s *Server, path string, fn func(ctx context.Context, req *T, r
 		if s.Backups == nil {
 			return model.Errorf(model.CodeDenied, "an agent can neither make nor restore backups").Because("only masters have the keys of secrets").Try("run it on a master")
 		}
-		inSteps(w, r, func(ctx context.Context, report func(string)) (any, error) { return fn(ctx, req, report) })
+		job, cancel := context.WithCancelCause(r.Context())
+		ended := make(chan struct{})
+		s.jobs.Store(ended, cancel)
+		defer func() { cancel(nil); s.jobs.Delete(ended); close(ended) }()
+		inSteps(w, r, func(_ context.Context, report func(string)) (any, error) {
+			out, err := fn(job, req, report)
+			if err != nil && errors.Is(context.Cause(job), errStopping) {
+				err = errStopping
+			}
+			return out, err
+		})
 		return nil
 	})
+}
+
+var errStopping = model.Errorf(model.CodeUnavailable, "the work on the backups was interrupted").Because("this master is being stopped or upgraded").
+	Try("repeat the command when it is back, or on another master")
+
+// EndBackups interrupts all work on backups, and waits until it has ended or ctx has. A node calls it while its other parts
+// still run: a backup needs them to let frozen apps go on, and only then removes its lock.
+func (s *Server) EndBackups(ctx context.Context) {
+	for _, cancel := range s.jobs.Range {
+		cancel.(context.CancelCauseFunc)(errStopping)
+	}
+	for ended := range s.jobs.Range {
+		select {
+		case <-ended.(chan struct{}):
+		case <-ctx.Done():
+		}
+	}
 }
 
 // inSteps answers with the steps of fn, which may take hours.

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"appliance/discovery"
@@ -120,6 +121,7 @@ type Server struct {
 	Term func() uint64 // of the last applied entry; nil: 0
 	Log  *slog.Logger
 	mux  *http.ServeMux
+	jobs sync.Map // of EndBackups: a channel that is closed at the end -> context.CancelCauseFunc
 }
 
 // maxBody limits a request in bytes; specs are much smaller.
