@@ -28,13 +28,15 @@ const (
 	backupSecret = "/etc/appliance/backup.password"
 	backupEnv    = "/etc/appliance/backup.env" // empty unless it is for S3
 
+	// The missed backup may begin before the node has started, or before the other masters have. Nothing would repeat it.
 	backupService = `[Unit]
 Description=backup of the appliance cluster
 After=appliance.service
 
 [Service]
 Type=oneshot
-ExecStart=%s backup create --existing --keep %d --password-file %s --env-file %s %s
+ExecStartPre=-/usr/bin/timeout 1h /bin/sh -c 'until %[1]s nodes >/dev/null 2>&1; do sleep 2; done'
+ExecStart=%[1]s backup create --existing --keep %d --password-file %s --env-file %s %s
 `
 	backupTimer = `[Unit]
 Description=backups of the appliance cluster

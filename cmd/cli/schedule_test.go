@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"testing"
 	"time"
 
@@ -54,6 +55,19 @@ func TestBackupUnits(t *testing.T) {
 		}
 		if out, err := exec.Command("systemd-analyze", "verify", service, timer).CombinedOutput(); err != nil || len(out) > 0 {
 			t.Errorf("%+v: %v\n%s", c, err, out)
+		}
+	}
+}
+
+func TestMissedBackupWaitsForTheCluster(t *testing.T) {
+	self := filepath.Join(t.TempDir(), "appliance")
+	const starting = `case $1 in nodes) test -e $0.asked && touch $0.ready || ! touch $0.asked;; backup) test -e $0.ready;; esac`
+	if err := os.WriteFile(self, []byte("#!/bin/sh\n"+starting), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for _, line := range regexp.MustCompile(`(?m)^ExecStart\w*=-?(.*)`).FindAllStringSubmatch(backupServiceUnit(self, "/mnt/backup", 1), -1) {
+		if out, err := exec.Command("sh", "-c", line[1]).CombinedOutput(); err != nil {
+			t.Errorf("%s: %v\n%s", line[0], err, out)
 		}
 	}
 }
