@@ -3,6 +3,7 @@ package mount
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -160,4 +161,32 @@ func awaitSize(ctx context.Context, path string, size int64) error {
 		}
 	}
 	return ctx.Err()
+}
+
+// The reader of a log keeps its page locked while it waits for the server.
+func TestAppenderCanBeKilledWhileItsReaderWaits(t *testing.T) { // not parallel, since it starts processes: see volume.later
+	v := newVolume(t)
+	dir := v.mount(1)
+	v.alone(1)
+	must(t, os.WriteFile(dir+"/f", []byte("x"), 0o644))
+	_, err := os.ReadDir(v.mount(readingHost))
+	must(t, err)
+	log, err := os.OpenFile(dir+"/f", os.O_WRONLY|os.O_APPEND, 0)
+	must(t, err)
+	defer log.Close()
+	reader, err := os.Open(dir + "/f")
+	must(t, err)
+	defer reader.Close()
+	w := exec.Command("sh", "-c", "echo first; read -r _; echo second")
+	w.Stdout = log
+	begin, err := w.StdinPipe()
+	must(t, errors.Join(err, w.Start()))
+	must(t, awaitSize(t.Context(), dir+"/f", int64(len("xfirst\n"))))
+	v.kill()
+	defer v.start()
+	must(t, begin.Close())
+	time.Sleep(300 * time.Millisecond) // on a slow machine they may not wait yet, which fails nothing
+	go unix.Fadvise(int(reader.Fd()), 0, 0, unix.FADV_WILLNEED)
+	time.Sleep(300 * time.Millisecond)
+	withoutServer(t, "the killed writer", func() error { defer w.Wait(); return w.Process.Kill() })
 }

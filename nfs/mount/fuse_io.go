@@ -187,7 +187,7 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 	} else if !paged {
 		fs.repair(in.Pid, h.ino, in.Offset, in.Offset+uint64(len(data)), err != nil)
 	}
-	fs.forget(h, in.Offset, len(data), paged)
+	fs.forget(h, in.Offset, len(data), paged || err != nil) // a killed writer must not wait for pages that wait for the server
 	if err != nil {
 		return 0, status(err)
 	}
