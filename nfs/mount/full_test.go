@@ -145,3 +145,40 @@ func TestMapDoesNotGoBackToOlderData(t *testing.T) {
 		}
 	}
 }
+
+func TestLostPageOfAMapCanBeReplaced(t *testing.T) {
+	t.Parallel()
+	python := needs.Tool(t, "python3", "python3")
+	page := os.Getpagesize()
+	for _, alone := range []bool{true, false} {
+		t.Run(fmt.Sprint("alone=", alone), func(t *testing.T) {
+			v, dir := smallVolume(t, alone)
+			must(t, os.WriteFile(dir+"/f", bytes.Repeat([]byte("o"), 3*page), 0o644))
+			f := openReadWrite(t, dir+"/f")
+			must(t, f.Sync())
+			free := v.fill()
+			const store = `import mmap; m = mmap.mmap(0, 0); m[:] = b"n" * len(m); m.flush()`
+			cmd := exec.Command(python, "-c", store)
+			cmd.Stdin = f
+			if out, _ := cmd.CombinedOutput(); !bytes.Contains(out, []byte("OSError")) {
+				t.Fatalf("the write was not refused: %s", out)
+			}
+			free()
+			read := func(n int) error {
+				must(t, unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED))
+				_, err := f.ReadAt(make([]byte, page), int64(n*page))
+				return err
+			}
+			_, err := f.WriteAt(make([]byte, page), 0)
+			must(t, err)
+			if err := read(0); err != nil {
+				t.Errorf("after write(2): %v", err)
+			}
+			must(t, errors.Join(f.Truncate(int64(2*page)), f.Truncate(int64(3*page))))
+			if err := read(2); err != nil {
+				t.Errorf("after a truncation: %v", err)
+			}
+			wantErr(t, read(1), syscall.EIO)
+		})
+	}
+}

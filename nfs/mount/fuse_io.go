@@ -172,10 +172,10 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 	var err error
 	paged := in.WriteFlags&fuse.WRITE_CACHE != 0
 	switch {
-	case paged:
-		err = fs.writeMapped(w, h, in.Offset, data)
-	case in.Flags&syscall.O_APPEND != 0:
+	case !paged && in.Flags&syscall.O_APPEND != 0:
 		err = h.f.Append(w, data)
+	case paged || fs.hasLost(h, in.Offset, in.Offset+uint64(len(data))):
+		err = fs.writeMapped(w, h, in.Offset, data)
 	default:
 		err = h.f.Write(w, in.Offset, data)
 	}

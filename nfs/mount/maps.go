@@ -2,6 +2,7 @@ package mount
 
 import (
 	"math"
+	"os"
 	"syscall"
 
 	"appliance/nfs/client"
@@ -40,13 +41,32 @@ func span(from, to uint64) lockrange.Range {
 	return lockrange.Range{Start: from, End: to - 1, Write: true}
 }
 
-// writeMapped writes pages of a map.
+// cut forgets what a truncation has removed.
+func (m *mapWrites) cut(size uint64) {
+	if size < uint64(os.Getpagesize()) { // the file begins anew; SQLite leaves three bytes
+		size = 0
+	}
+	m.lost.Unlock(span(size, math.MaxUint64))
+	m.from, m.to = min(m.from, size), min(m.to, size)
+}
+
+// hasLost reports whether a part of a range cannot be read until it is written again.
+func (fs *fileSystem) hasLost(h *handle, off, end uint64) bool {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	m := &fs.nodes[h.ino].maps
+	m.update(h.f)
+	_, lost := m.lost.Conflict(span(off, end))
+	return lost && off < end
+}
+
+// writeMapped writes pages of a map, or data that replaces lost ones.
 func (fs *fileSystem) writeMapped(by client.Caller, h *handle, off uint64, data []byte) error {
 	end := off + uint64(len(data))
 	fs.mu.Lock()
 	m := &fs.nodes[h.ino].maps
 	if m.update(h.f); m.from == m.to {
-		m.from = off
+		m.from, m.to = off, end
 	}
 	m.from, m.to = min(m.from, off), max(m.to, end)
 	m.lost.Unlock(span(off, end))

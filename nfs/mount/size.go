@@ -2,7 +2,6 @@ package mount
 
 import (
 	"math"
-	"os"
 
 	"appliance/nfs/proto"
 
@@ -21,7 +20,7 @@ type knownSize struct {
 
 // sizeChange is a request that may change the size of a file, see resizing.
 type sizeChange struct {
-	of  *knownSize
+	of  *node
 	end uint64
 	cut bool
 }
@@ -32,22 +31,22 @@ func (fs *fileSystem) resizing(ino, end uint64, cut bool) sizeChange {
 	defer fs.mu.Unlock()
 	n := fs.nodes[ino]
 	if n == nil {
-		return sizeChange{of: new(knownSize)}
+		return sizeChange{of: new(node)}
 	}
 	if n.size.changing++; cut {
 		n.data.noWrite()
 	}
-	if cut && end < uint64(os.Getpagesize()) { // the file begins anew; SQLite leaves three bytes
-		n.maps = mapWrites{}
-	}
-	return sizeChange{&n.size, end, cut}
+	return sizeChange{n, end, cut}
 }
 
 // resized is called before the reply. After an error, as on a full volume, the kernel keeps its size.
 func (fs *fileSystem) resized(c sizeChange, reply *fuse.Status) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	s := c.of
+	if *reply == fuse.OK && c.cut {
+		c.of.maps.cut(c.end)
+	}
+	s := &c.of.size
 	if *reply == fuse.OK && (c.cut || c.end > s.bytes) {
 		s.bytes = c.end
 	}
