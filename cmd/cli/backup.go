@@ -117,10 +117,14 @@ failed; the backup has the others. A directory for the repository must exist alr
 	request := a.backupFlags(cmd, true)
 	keep := cmd.Flags().Int("keep", 0, "delete the oldest backups of this cluster until so many are left; 0 keeps all")
 	existing := cmd.Flags().Bool("existing", false, "fail if there is no repository, as when its disk is not mounted")
+	wait := cmd.Flags().Duration("wait", 0, "wait so long for this master and a leader, as after a restart of all")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		req, err := request(args)
 		if err != nil {
 			return err
+		}
+		if c, err := a.client(); err == nil && *wait > 0 {
+			_ = awaitLeader(cmd.Context(), c, *wait) // the backup says what is missing
 		}
 		req.Keep, req.Existing = *keep, *existing
 		out, err := a.backupNow(cmd, req)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -437,20 +438,29 @@ func (a *app) startService(ctx context.Context) error {
 const startTime = 60 * time.Second
 
 func (a *app) awaitNode(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, startTime)
-	defer cancel()
 	c, err := NewClient("unix://"+filepath.Join(config.DefaultRun, "api.sock"), "")
 	if err != nil {
 		return err
 	}
+	if err := awaitLeader(ctx, c, startTime); err != nil {
+		return model.Errorf(model.CodeUnavailable, "the node was started but does not answer").Because("%v", err).Try("see its log: journalctl -u appliance")
+	}
+	return nil
+}
+
+// awaitLeader waits up to limit until a node answers and follows a leader.
+func awaitLeader(ctx context.Context, c *Client, limit time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
 	for {
 		var st struct{ Fresh bool }
-		if err = c.Get(ctx, "/status?stale", &st); err == nil && st.Fresh {
+		err := c.Get(ctx, "/status?stale", &st)
+		if err == nil && st.Fresh {
 			return nil
 		}
 		select {
 		case <-ctx.Done():
-			return model.Errorf(model.CodeUnavailable, "the node was started but does not answer").Because("%v", err).Try("see its log: journalctl -u appliance")
+			return cmp.Or(err, errors.New("it has no leader"))
 		case <-time.After(200 * time.Millisecond):
 		}
 	}

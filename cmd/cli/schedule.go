@@ -35,8 +35,7 @@ After=appliance.service
 
 [Service]
 Type=oneshot
-ExecStartPre=-/usr/bin/timeout 1h /bin/sh -c 'until %[1]s nodes >/dev/null 2>&1; do sleep 2; done'
-ExecStart=%[1]s backup create --existing --keep %d --password-file %s --env-file %s %s
+ExecStart=%s backup create --wait 1h --existing --keep %d --password-file %s --env-file %s %s
 `
 	backupTimer = `[Unit]
 Description=backups of the appliance cluster

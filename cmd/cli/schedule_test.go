@@ -3,10 +3,14 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -59,16 +63,29 @@ func TestBackupUnits(t *testing.T) {
 	}
 }
 
+// The command of the timer meets a node that is starting, and then has no leader.
 func TestMissedBackupWaitsForTheCluster(t *testing.T) {
-	self := filepath.Join(t.TempDir(), "appliance")
-	const starting = `case $1 in nodes) test -e $0.asked && touch $0.ready || ! touch $0.asked;; backup) test -e $0.ready;; esac`
-	if err := os.WriteFile(self, []byte("#!/bin/sh\n"+starting), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	for _, line := range regexp.MustCompile(`(?m)^ExecStart\w*=-?(.*)`).FindAllStringSubmatch(backupServiceUnit(self, "/mnt/backup", 1), -1) {
-		if out, err := exec.Command("sh", "-c", line[1]).CombinedOutput(); err != nil {
-			t.Errorf("%s: %v\n%s", line[0], err, out)
+	var asked, backups atomic.Int32
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, "/backups") {
+			if backups.Add(1); asked.Load() < 3 {
+				t.Error("the backup has begun without a leader")
+			}
+			http.Error(w, "enough", http.StatusBadRequest)
+		} else if n := asked.Add(1); n == 1 {
+			http.Error(w, "starting", http.StatusServiceUnavailable)
+		} else {
+			fmt.Fprintf(w, `{"fresh": %v}`, n > 2)
 		}
+	}))
+	defer srv.Close()
+	t.Setenv(passwordEnv, "long enough")
+	_, line, _ := strings.Cut(backupServiceUnit("appliance", "/mnt/backup", 1), "ExecStart=appliance backup create")
+	cmd := (&app{address: srv.URL, out: io.Discard, errOut: io.Discard}).backupCreateCmd()
+	cmd.SetArgs(append(strings.Fields(line), "--password-file="))
+	cmd.SilenceUsage, cmd.SilenceErrors = true, true
+	if err := cmd.ExecuteContext(t.Context()); backups.Load() != 1 {
+		t.Errorf("%d backups: %v", backups.Load(), err)
 	}
 }
 

@@ -351,6 +351,9 @@ func TestScatteredWritesLeaveSpaceForChecksums(t *testing.T) {
 		if err != syscall.ENOSPC {
 			t.Fatal(err)
 		}
+		if !v.checkpointDue(2*checkpointRetry) || v.checkpointDue(checkpointRetry/2) {
+			t.Error("a checkpoint would show how much space is left, but not all the time")
+		}
 		if removed {
 			if _, err = v.Remove(Root, "f", Origin{}); err == nil {
 				v.emptyTrash(t.Context())

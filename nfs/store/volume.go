@@ -34,7 +34,7 @@ const (
 	// checkpointEvery is the maximum time between a write and the next checkpoint, which stores its
 	// checksum.
 	checkpointEvery = 5 * time.Minute
-	checkpointRetry = 30 * time.Second // after one that had no space
+	checkpointRetry = 30 * time.Second // after one that had no space, and while there is little
 	maxFileSize     = 1 << 42          // below the limit of ext4 with 4 KiB blocks
 )
 
@@ -268,7 +268,7 @@ func (v *Volume) checkpointDue(since time.Duration) bool {
 	}
 	size := v.wal.size() + v.replayed.Load()
 	if size <= v.o.Checkpoint {
-		return size > 0 && since > checkpointEvery
+		return size > 0 && (since > checkpointEvery || since > checkpointRetry && !v.hasRoomFor(size)) // it ends what is owed, too
 	}
 	return since > checkpointPause || size > v.wal.limit || !v.hasRoomFor(v.wal.limit)
 }

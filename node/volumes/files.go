@@ -201,7 +201,7 @@ func fileError(err error, vol *model.Volume) error {
 	full := model.Errorf(model.CodeExhausted, "volume %s is full", volume).Because("%v", err).
 		Try("change its limit: appliance volumes resize %s SIZE; for a local one, in the app file. That also allows more files. If it is below both limits, the disk is full: appliance doctor", volume)
 	if vol.MaxBytes == 0 {
-		full = full.Try("it has no limit, so free space on the disk of its node; see which one that is: appliance volumes")
+		full = full.Try("it has no limit, so free space or inodes on the disk of its node; see which one that is: appliance volumes")
 	}
 	switch e, _ := errors.AsType[*model.Error](err); {
 	case e != nil && e.Code == model.CodeExhausted:
