@@ -157,6 +157,7 @@ func meansFull(e minio.ErrorResponse) bool {
 
 func (b *bucket) save(ctx context.Context, name string, data []byte) error {
 	how := minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true} // buckets with Object Lock require a checksum
+	how.DisableContentSha256 = len(data) == 0                                   // findings/minio-go-empty-object-without-length.sh
 	_, err := b.client.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)), how)
 	return s3Error(err)
 }

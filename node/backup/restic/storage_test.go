@@ -175,6 +175,24 @@ func TestS3SendsAChecksum(t *testing.T) {
 	}
 }
 
+// Some servers refuse an object without it, also an empty one.
+func TestS3SendsTheLength(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, _ = io.Copy(io.Discard, r.Body); r.Header.Get("Content-Length") == "" {
+			w.WriteHeader(http.StatusLengthRequired)
+		}
+	}))
+	defer server.Close()
+	s, err := S3("s3:"+server.URL+"/bucket", &S3Keys{ID: "id", Secret: "secret", Region: "here"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	if err := errors.Join(s.Save(t.Context(), "empty", nil), s.Save(t.Context(), "file", []byte("abc"))); err != nil {
+		t.Error(err)
+	}
+}
+
 // Servers return long lists in parts.
 func TestManyFiles(t *testing.T) {
 	inEach(t, func(t *testing.T, s Storage, _ string) {
