@@ -28,7 +28,8 @@ const (
 var ErrLocal = errors.New("the volume is served by this process")
 
 // Tunnel forwards connections. Dial connects to the node that currently serves a volume, over the
-// cluster's mTLS (ALPN appliance/nfs). It returns a connection without any data sent.
+// cluster's mTLS (ALPN appliance/nfs). It returns a connection without any data sent. An error that
+// wraps rpc.ErrFenced ends the mount.
 type Tunnel struct {
 	Dial func(ctx context.Context, volume string) (net.Conn, error)
 	// Local serves a connection after Dial has returned ErrLocal, from the reply to its hello line on, until it ends or
@@ -66,6 +67,8 @@ func (t *Tunnel) Serve(ctx context.Context, l net.Listener) error {
 		switch up, err := t.dial(ctx, volume); { // other errors get no refusal: the client retries
 		case errors.Is(err, ErrLocal):
 			t.Local(ctx, c, volume)
+		case errors.Is(err, rpc.ErrFenced):
+			_ = rpc.WriteHelloReply(c, err) // else the client asks again
 		case err == nil:
 			splice(ctx, c, up) // includes the server's reply to the hello line
 		}

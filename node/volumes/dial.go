@@ -6,6 +6,7 @@ import (
 	"net"
 	"time"
 
+	"appliance/nfs/rpc"
 	"appliance/nfs/tunnel"
 	"appliance/raft/model"
 	"appliance/raft/state"
@@ -27,13 +28,16 @@ func (c *primaryConn) Close() error {
 const redialEvery = 250 * time.Millisecond
 
 // dial connects to the volume's primary. If that fails it goes on until ctx ends, and at once when there is another
-// primary: a client that is turned away would come back later each time. If it is this node, the error is tunnel.ErrLocal.
+// primary: a client that is turned away would come back later each time. If it is this node, the error is tunnel.ErrLocal;
+// if the newest state lacks the volume, rpc.ErrFenced.
 func (v *Service) dial(ctx context.Context, identity string) (net.Conn, error) {
 	for {
 		snap := v.Store.Snapshot()
 		vol := identified(snap, identity)
-		if vol == nil {
-			return nil, fmt.Errorf("volume %s does not exist", identity)
+		if vol == nil && v.sync(ctx) && identified(v.Store.Snapshot(), identity) == nil {
+			return nil, fmt.Errorf("%w: volume %s does not exist any more", rpc.ErrFenced, identity)
+		} else if vol == nil {
+			return nil, fmt.Errorf("this node does not know volume %s yet", identity)
 		}
 		primary := v.newestTerm(vol).Primary
 		if primary == v.Node.ID && !v.leaving.Load() { // else the next process of this node may serve it

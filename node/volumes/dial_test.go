@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -96,6 +97,31 @@ func TestMountOnThePrimary(t *testing.T) {
 		t.Errorf("after the move: %v", err)
 	}
 	eventually(t, "the next primary takes the mount", func() bool { _, err := mount(); return err == nil })
+}
+
+// A process with open files would wait for ever, at its exit even after SIGKILL. An old state may lack a volume that exists.
+func TestMountOfARemovedVolumeEnds(t *testing.T) {
+	v := storage(t, commandtest.New(), "id-mm1", t.TempDir())
+	var current atomic.Bool
+	v.Sync = func(context.Context) error {
+		if !current.Load() {
+			return errors.New("no leader")
+		}
+		return nil
+	}
+	serveMounts(t, v)
+	for _, fenced := range []bool{false, true} {
+		current.Store(fenced)
+		conn, err := net.Dial("unix", v.socket())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		conn.SetDeadline(time.Now().Add(30 * time.Second))
+		if err := errors.Join(rpc.WriteHello(conn, "data@1"), rpc.ReadHelloReply(conn)); err == nil || errors.Is(err, rpc.ErrFenced) != fenced {
+			t.Errorf("with a current state %v: %v", fenced, err)
+		}
+	}
 }
 
 // serveMounts connects the mounts of a node until the test ends.
