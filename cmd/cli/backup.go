@@ -2,9 +2,11 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -12,6 +14,7 @@ import (
 	"appliance/node/api"
 	"appliance/node/backup"
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 
 	"github.com/spf13/cobra"
 )
@@ -117,20 +120,41 @@ failed; the backup has the others. A directory for the repository must exist alr
 	request := a.backupFlags(cmd, true)
 	keep := cmd.Flags().Int("keep", 0, "delete the oldest backups of this cluster until so many are left; 0 keeps all")
 	existing := cmd.Flags().Bool("existing", false, "fail if there is no repository, as when its disk is not mounted")
-	wait := cmd.Flags().Duration("wait", 0, "wait so long for this master and a leader, as after a restart of all")
+	wait := cmd.Flags().Duration("wait", 0, "wait so long for a leader and the masters of all volumes, as after a restart of all")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		req, err := request(args)
 		if err != nil {
 			return err
 		}
 		if c, err := a.client(); err == nil && *wait > 0 {
-			_ = awaitLeader(cmd.Context(), c, *wait) // the backup says what is missing
+			a.awaitVolumes(cmd.Context(), c, *wait)
 		}
 		req.Keep, req.Existing = *keep, *existing
 		out, err := a.backupNow(cmd, req)
 		return cmp.Or(err, incomplete(out))
 	}
 	return cmd
+}
+
+// awaitVolumes waits up to limit for a leader, and until the master of each volume answers: after a restart of all, the last
+// one may have the only complete copy. The backup says what is still missing then.
+func (a *app) awaitVolumes(ctx context.Context, c *Client, limit time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for said := ""; awaitLeader(ctx, c, limit) == nil; _ = sleep.For(ctx, time.Second) {
+		var list []api.VolumeView
+		if c.Get(ctx, "/volumes", &list) != nil {
+			continue
+		}
+		i := slices.IndexFunc(list, func(v api.VolumeView) bool { return !v.Local && v.UsedBytes == nil && v.Failed == "" })
+		if i < 0 {
+			return
+		}
+		if v := list[i]; v.Name != said {
+			said = v.Name
+			fmt.Fprintf(a.errOut, "waiting for %s, which serves volume %s\n", v.PrimaryName, v.Name)
+		}
+	}
 }
 
 func (a *app) backupNow(cmd *cobra.Command, req api.BackupRequest) (out backup.Backup, err error) {

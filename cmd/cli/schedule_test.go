@@ -63,15 +63,25 @@ func TestBackupUnits(t *testing.T) {
 	}
 }
 
-// The command of the timer meets a node that is starting, and then has no leader.
+// The command of the timer meets a node that is starting, then has no leader, and then lacks the master of a volume.
+// It waits neither for a local volume nor for one that has failed.
 func TestMissedBackupWaitsForTheCluster(t *testing.T) {
-	var asked, backups atomic.Int32
+	var asked, listed, backups atomic.Int32
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/backups") {
 			if backups.Add(1); asked.Load() < 3 {
 				t.Error("the backup has begun without a leader")
 			}
+			if listed.Load() != 2 {
+				t.Errorf("the backup has begun after %d looks at the volumes, want 2", listed.Load())
+			}
 			http.Error(w, "enough", http.StatusBadRequest)
+		} else if strings.HasSuffix(r.URL.Path, "/volumes") {
+			used := "null"
+			if listed.Add(1) > 1 {
+				used = "0"
+			}
+			fmt.Fprintf(w, `[{"name": "a", "local": true}, {"name": "b", "failed": "no data"}, {"name": "c", "usedBytes": %s}]`, used)
 		} else if n := asked.Add(1); n == 1 {
 			http.Error(w, "starting", http.StatusServiceUnavailable)
 		} else {
