@@ -561,6 +561,24 @@ func TestFullTargetDiskIsPruned(t *testing.T) {
 	}
 }
 
+// A disk without inodes is full, too, whether a file or a directory does not fit.
+func TestTargetDiskWithoutInodes(t *testing.T) {
+	dir, address := needs.Disk(t, "10m,nr_inodes=50"), restictest.SSH(t)
+	at := Place{Repository: address[:strings.LastIndex(address, ":")+1] + dir, Password: "correct horse"}
+	m := newMaster(t, "m")
+	m.create(t, at, 0)
+	for i := 0; os.WriteFile(filepath.Join(dir, fmt.Sprint(i)), nil, 0o600) == nil; i++ {
+	}
+	for free := range 2 {
+		if _, err := m.Create(t.Context(), at, 0, quiet); model.CodeOf(err) != model.CodeExhausted {
+			t.Errorf("with %d inodes: %v", free, err)
+		}
+		if err := os.Remove(filepath.Join(dir, fmt.Sprint(free))); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
 // Damage to the description of one backup, or to its part of the index, leaves the others usable. Nothing is
 // deleted until it is repaired as the error says.
 func TestDamagedListsStopNoOtherBackup(t *testing.T) {

@@ -159,7 +159,7 @@ func (s *sshDir) Save(ctx context.Context, name string, data []byte) error {
 			return err // it may be a file system that is not mounted
 		}
 		if err := c.MkdirAll(path.Dir(s.path(name))); err != nil {
-			return err
+			return orFull(c, s.dir, len(data), err)
 		}
 		return write(c, s.path(name), data)
 	})
@@ -168,21 +168,31 @@ func (s *sshDir) Save(ctx context.Context, name string, data []byte) error {
 func write(c *sftp.Client, name string, data []byte) error {
 	f, err := c.OpenFile(name+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
-		return err
+		return orFull(c, path.Dir(name), len(data), err)
 	}
 	_, err = f.Write(data)
 	if _, ok := c.HasExtension("fsync@openssh.com"); ok && err == nil {
 		err = f.Sync()
 	}
 	if err := errors.Join(err, f.Close()); err != nil {
-		if disk, asked := c.StatVFS(path.Dir(name)); asked == nil && disk.Frsize*disk.Bavail < uint64(len(data)) { // version 3 of SFTP has no such error
-			err = fmt.Errorf("%w: %w", syscall.ENOSPC, err)
-		}
+		err = orFull(c, path.Dir(name), len(data), err)
 		_ = c.Remove(name + ".new") // one that stays is ignored
 		return err
 	}
 	if err = rename(c, name+".new", name); err != nil {
 		_ = c.Remove(name + ".new")
+	}
+	return err
+}
+
+// orFull adds ENOSPC to an error if the disk of dir lacks the blocks or the inode for a file of some size. Version 3 of SFTP has no
+// such error.
+func orFull(c *sftp.Client, dir string, size int, err error) error {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
+		return err
+	}
+	if disk, asked := c.StatVFS(dir); asked == nil && (disk.Frsize*disk.Bavail < uint64(size) || disk.Files > 0 && disk.Favail == 0) {
+		return fmt.Errorf("%w: %w", syscall.ENOSPC, err)
 	}
 	return err
 }
