@@ -227,7 +227,7 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 		b.Bytes = size
 		return err
 	})
-	if isFull(err) && !errors.Is(err, restic.ErrDamaged) && keep > 0 { // or it would stay full
+	if isFull(err) && !errors.Is(err, restic.ErrDamaged) && !errors.Is(err, restic.ErrNoLock) && keep > 0 { // or it would stay full
 		report("the disk is full: deleting old backups")
 		again, failed := restic.Open(ctx, storage, p.Password) // repo has pieces that were not stored
 		if failed == nil {

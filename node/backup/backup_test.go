@@ -561,6 +561,20 @@ func TestFullTargetDiskIsPruned(t *testing.T) {
 	}
 }
 
+// Nothing is deleted without a lock, so --keep is no advice if not even that fits.
+func TestTargetDiskTooFullForALock(t *testing.T) {
+	at := Place{Repository: needs.Disk(t, "1m"), Password: "correct horse"}
+	m := newMaster(t, "m")
+	m.create(t, at, 0)
+	if err := os.WriteFile(filepath.Join(at.Repository, "other"), make([]byte, 1<<20), 0o600); !isFull(err) {
+		t.Fatal(err)
+	}
+	_, err := m.Create(t.Context(), at, 1, quiet)
+	if text := fmt.Sprint(err); model.CodeOf(err) != model.CodeExhausted || strings.Count(text, "no space left") != 1 || strings.Contains(text, "--keep") {
+		t.Error(err)
+	}
+}
+
 // A disk without inodes is full, too, whether a file or a directory does not fit.
 func TestTargetDiskWithoutInodes(t *testing.T) {
 	dir, address := needs.Disk(t, "10m,nr_inodes=50"), restictest.SSH(t)

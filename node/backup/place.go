@@ -115,6 +115,9 @@ func (p Place) explain(err error) error {
 	case errors.Is(err, restic.ErrDamaged):
 		return model.Errorf(model.CodeInvalid, "a backup in %s is damaged", p.Repository).Because("%v", err).
 			Try("restore another one: appliance backup list %s. A new backup stores again what is known to be damaged; if that fails, too, use another directory", p.Repository)
+	case isFull(err) && errors.Is(err, restic.ErrNoLock):
+		return model.Errorf(model.CodeExhausted, "the disk of %s is full", p.Repository).Because("%v", err).
+			Try("delete other files there or enlarge the disk, and repeat the command: without a lock, no backup can be made or deleted. Earlier backups are complete")
 	case isFull(err):
 		return model.Errorf(model.CodeExhausted, "the disk of %s is full", p.Repository).Because("%v", err).Try("free some space there, or have a lower --keep delete old backups, and repeat the command. Earlier backups are complete")
 	case errors.Is(err, fs.ErrNotExist):

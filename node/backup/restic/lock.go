@@ -54,7 +54,7 @@ func (r *Repository) Locked(ctx context.Context, exclusive bool, fn func(context
 		if ctx.Err() != nil { // a server may have stored it
 			r.removeLock(ctx, id, unlockTime)
 		}
-		return err
+		return fmt.Errorf("%w: %w", ErrNoLock, err)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	r.lock.Store(&id)

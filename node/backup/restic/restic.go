@@ -34,6 +34,7 @@ var (
 	ErrDamaged  = errors.New("the repository is damaged")
 	ErrLocked   = errors.New("the repository is locked")
 	ErrUnlocked = errors.New("another program has removed the lock")
+	ErrNoLock   = errors.New("no lock can be stored")
 )
 
 // Storage has the files of a repository. Names are paths with slashes. Safe for concurrent use.

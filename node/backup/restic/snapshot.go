@@ -60,7 +60,7 @@ func (r *Repository) Prepare(ctx context.Context, s Snapshot, files map[string]F
 	}
 	s.Tree = root
 	// The order matters: what a file refers to must be there.
-	if err := errors.Join(r.flush(ctx, data), r.flush(ctx, tree)); err != nil {
+	if err := cmp.Or(r.flush(ctx, data), r.flush(ctx, tree)); err != nil {
 		return s, err
 	}
 	return s, r.flushIndex(ctx)
