@@ -186,7 +186,8 @@ func describe(s restic.Snapshot) Backup {
 // Changes that follow one another may be in different parts: the state is from the beginning, each
 // volume from the moment when it was copied.
 //
-// If keep is not 0, it then deletes old backups of this cluster until that many are left, also if the disk is full.
+// If keep is not 0, it then deletes old backups of this cluster until that many are left. If the disk is full it does that
+// at once, and begins again if there were any.
 func (s *Service) Create(ctx context.Context, p Place, keep int, report func(string)) (Backup, error) {
 	storage, err := p.storage(report)
 	if err != nil {
@@ -230,8 +231,13 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 	if isFull(err) && !errors.Is(err, restic.ErrDamaged) && !errors.Is(err, restic.ErrNoLock) && keep > 0 { // or it would stay full
 		report("the disk is full: deleting old backups")
 		again, failed := restic.Open(ctx, storage, p.Password) // repo has pieces that were not stored
+		deleted := false
 		if failed == nil {
-			failed = s.prune(ctx, again, keep, true)
+			deleted, failed = s.prune(ctx, again, keep, true)
+		}
+		if deleted && failed == nil {
+			report("beginning again")
+			return s.create(ctx, p, storage, keep, report)
 		}
 		err = errors.Join(err, failed)
 	}
@@ -248,7 +254,7 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 		return b, nil
 	}
 	report("deleting old backups")
-	if err := s.prune(ctx, repo, keep, false); err != nil {
+	if _, err := s.prune(ctx, repo, keep, false); err != nil {
 		return b, p.storedBut(b, "old ones were not deleted", err)
 	}
 	return b, nil
@@ -293,23 +299,27 @@ func (s *Service) record(ctx context.Context, c *command.RecordBackup) {
 	}
 }
 
-// prune deletes the backups of this cluster that are obsolete. On a full disk it also deletes what failed backups have left.
-func (s *Service) prune(ctx context.Context, repo *restic.Repository, keep int, full bool) error {
+// prune deletes the backups of this cluster that are obsolete, and reports whether there were any. On a full disk it also
+// deletes what failed backups have left.
+func (s *Service) prune(ctx context.Context, repo *restic.Repository, keep int, full bool) (deleted bool, err error) {
 	if all, err := s.own(ctx, repo); err == nil && !full && len(all) <= keep { // then no lock of another is in the way
-		return nil
+		return false, nil
 	}
-	return repo.Locked(ctx, true, func(ctx context.Context) error {
+	err = repo.Locked(ctx, true, func(ctx context.Context) error {
 		all, err := s.own(ctx, repo)
+		old := obsolete(all, keep)
+		deleted = len(old) > 0
 		switch {
 		case err != nil:
 			return err
 		case full:
-			return repo.Free(ctx, obsolete(all, keep))
+			return repo.Free(ctx, old)
 		case len(all) > keep:
-			return repo.Prune(ctx, obsolete(all, keep))
+			return repo.Prune(ctx, old)
 		}
 		return nil
 	})
+	return deleted, err
 }
 
 // obsolete returns the backups before the last keep. It always leaves the newest one that lacks nothing, for each volume

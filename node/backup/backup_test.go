@@ -530,7 +530,7 @@ func TestFullTargetDisk(t *testing.T) {
 	}
 }
 
-// A lower --keep makes room on a disk that old backups have filled, also one of another machine.
+// A lower --keep makes room on a disk that old backups have filled, also one of another machine, and the same run uses it.
 func TestFullTargetDiskIsPruned(t *testing.T) {
 	for _, server := range []string{"", "ssh"} {
 		at := Place{Repository: needs.Disk(t, "10m"), Password: "correct horse"}
@@ -551,9 +551,19 @@ func TestFullTargetDiskIsPruned(t *testing.T) {
 				last = m.create(t, at, 2)
 			}
 		}
-		if _, err := m.Create(t.Context(), at, 1, quiet); model.CodeOf(err) != model.CodeExhausted {
+		if _, err := m.Create(t.Context(), at, 2, quiet); model.CodeOf(err) != model.CodeExhausted {
 			t.Fatalf("%s is full: %v", at.Repository, err)
 		}
+		var between []string
+		b, err := m.Create(t.Context(), at, 1, func(doing string) {
+			if doing == "beginning again" {
+				between = m.listed(t, at)
+			}
+		})
+		if err != nil || !slices.Equal(between, []string{last}) {
+			t.Fatalf("%v; before the second attempt there were %v, want %s", err, between, last)
+		}
+		last = b.ID
 		if got := m.listed(t, at); !slices.Equal(got, []string{last}) {
 			t.Errorf("there are %v, want %s", got, last)
 		}
