@@ -1060,7 +1060,7 @@ func TestBucketWithAPrivateCA(t *testing.T) {
 	server := httptest.NewTLSServer(http.NotFoundHandler())
 	defer server.Close()
 	own := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
-	for ca, want := range map[string]string{"": "set AWS_CA_BUNDLE", "noise": "no certificate", own: "404 is not one of S3"} {
+	for ca, want := range map[string]string{"": "set AWS_CA_BUNDLE", "noise": "no certificate", "a key": "name the certificate", own: "404 is not one of S3"} {
 		at := Place{Repository: "s3:" + server.URL + "/bucket", S3: &restic.S3Keys{ID: "a", Secret: "b", Region: "x", CA: ca}}
 		if _, err := at.open(t.Context(), func(string) {}); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%v, want %q", err, want)

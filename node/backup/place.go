@@ -48,6 +48,10 @@ func (p Place) storage(report func(string)) (restic.Storage, error) {
 	default:
 		err = errors.New("it is neither an address nor the whole path of a directory")
 	}
+	if errors.Is(err, restic.ErrNoCA) {
+		return nil, model.Errorf(model.CodeInvalid, "the server of the backups cannot be verified").Because("%v", err).
+			Try("name the certificate of the server's CA, a file with the line BEGIN CERTIFICATE")
+	}
 	if err != nil {
 		where := "in " + p.Repository
 		if IsAddress(p.Repository) { // it may have a password

@@ -67,6 +67,9 @@ type bucket struct {
 	prefix string // of all files: empty, or with a slash at its end
 }
 
+// ErrNoCA is for S3Keys whose CA cannot be used.
+var ErrNoCA = errors.New("the file of AWS_CA_BUNDLE has no certificate in the format PEM")
+
 // S3 returns the Storage at an address as restic writes it: s3:https://HOST[:PORT]/BUCKET/PREFIX, or
 // s3:HOST/BUCKET/PREFIX, which uses HTTPS, too.
 func S3(address string, keys *S3Keys) (Storage, error) {
@@ -85,7 +88,7 @@ func S3(address string, keys *S3Keys) (Storage, error) {
 	if secure && keys.CA != "" {
 		transport.TLSClientConfig.RootCAs = x509.NewCertPool()
 		if !transport.TLSClientConfig.RootCAs.AppendCertsFromPEM([]byte(keys.CA)) {
-			return nil, errors.New("the file of AWS_CA_BUNDLE has no certificate in the format PEM")
+			return nil, ErrNoCA
 		}
 	}
 	client, err := minio.New(server.Host, &minio.Options{Creds: credentials.NewStaticV4(keys.ID, keys.Secret, keys.Token), Region: keys.Region,
