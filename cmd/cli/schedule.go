@@ -35,7 +35,7 @@ After=appliance.service
 
 [Service]
 Type=oneshot
-ExecStart=%s backup create --wait 1h --existing --keep %d --password-file %s --env-file %s %s
+ExecStart=%s backup create --wait 15m --existing --keep %d --password-file %s --env-file %s %s
 `
 	backupTimer = `[Unit]
 Description=backups of the appliance cluster
