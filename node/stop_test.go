@@ -69,15 +69,23 @@ func TestFailedStartIsRecorded(t *testing.T) {
 	}
 }
 
-// The requests that a stop waits for may need names and volumes.
-func TestStopThatWaitsForAVisitor(t *testing.T) {
+// inMachine reports whether the test runs as a machine of its own. If not, it runs it as one, and the caller returns.
+func inMachine(t *testing.T) bool {
 	needs.Root(t)
 	needs.Tool(t, "ip", "iproute2")
-	if os.Getenv(machineEnv) == "" {
-		t.Parallel()
-		if err := asMachine(t, "only").Run(); err != nil {
-			t.Fatal(err)
-		}
+	if os.Getenv(machineEnv) != "" {
+		return true
+	}
+	t.Parallel()
+	if err := asMachine(t, "only").Run(); err != nil {
+		t.Fatal(err)
+	}
+	return false
+}
+
+// The requests that a stop waits for may need names and volumes.
+func TestStopThatWaitsForAVisitor(t *testing.T) {
+	if !inMachine(t) {
 		return
 	}
 	must := func(err error) {
@@ -138,13 +146,7 @@ func TestStopThatWaitsForAVisitor(t *testing.T) {
 
 // A lock that stays makes --keep fail for 30 minutes, or all backups.
 func TestStopEndsABackupInOrder(t *testing.T) {
-	needs.Root(t)
-	needs.Tool(t, "ip", "iproute2")
-	if os.Getenv(machineEnv) == "" {
-		t.Parallel()
-		if err := asMachine(t, "only").Run(); err != nil {
-			t.Fatal(err)
-		}
+	if !inMachine(t) {
 		return
 	}
 	configure(t, "ip link add eth0 type veth peer name hub; ip link set hub up")

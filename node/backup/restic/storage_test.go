@@ -23,7 +23,6 @@ import (
 	"appliance/node/backup/restic/restictest"
 
 	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/credentials"
 	"golang.org/x/sync/errgroup"
 )
 
@@ -140,13 +139,7 @@ func TestFolderOfS3IsNoFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	server, bucket, folder, _ := splitS3(address) // S3 has checked it
-	console, err := minio.New(server.Host, &minio.Options{Creds: credentials.NewStaticV4(restictest.S3ID, restictest.S3Secret, "")})
-	if err != nil {
-		t.Fatal(err)
-	}
-	// Save would send a signature as the body, which the server does not wait for if the object is a folder.
-	if _, err := console.PutObject(t.Context(), bucket, folder, nil, 0, minio.PutObjectOptions{DisableContentSha256: true}); err != nil {
+	if err := s.Save(t.Context(), "", nil); err != nil { // its key is the prefix, with the slash
 		t.Fatal(err)
 	}
 	if list, err := s.List(t.Context(), "."); err != nil || len(list) > 0 {
