@@ -17,7 +17,7 @@ const (
 	headTimeout   = 10 * time.Second
 	idleTimeout   = 2 * time.Minute
 	maxHeader     = 64 << 10
-	shutdownGrace = 2 * time.Second
+	shutdownGrace = 250 * time.Millisecond // short, because an upgrade has no API meanwhile
 )
 
 func (n *Node) httpServer(h http.Handler) *http.Server {
@@ -29,8 +29,8 @@ func (n *Node) httpServer(h http.Handler) *http.Server {
 // from its state, and has the audit log name the user.
 func (n *Node) forUsers(h http.Handler) http.Handler { return n.ready.Handler(n.access.OnBehalf(h)) }
 
-// serve runs an HTTP server on ln until ctx ends. Then requests have shutdownGrace to end;
-// long polls end at once.
+// serve runs an HTTP server on ln until ctx ends. Then the contexts of all requests end, and their
+// handlers have shutdownGrace to answer.
 func serve(ctx context.Context, srv *http.Server, ln net.Listener) error {
 	base, cut := context.WithCancel(context.WithoutCancel(ctx))
 	defer cut()
@@ -38,7 +38,7 @@ func serve(ctx context.Context, srv *http.Server, ln net.Listener) error {
 	stopped := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		defer close(stopped)
-		grace, cancel := context.WithTimeout(base, shutdownGrace)
+		grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownGrace)
 		defer cancel()
 		cut()
 		if srv.Shutdown(grace) != nil {

@@ -241,9 +241,10 @@ func (s *Server) authorized(need Need, fn handler) http.HandlerFunc {
 	})
 }
 
+// answered sends the error of fn, also if the request's context has ended: the client may still read, and no answer is "200 OK".
 func answered(fn handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if err := fn(w, r); err != nil && r.Context().Err() == nil {
+		if err := fn(w, r); err != nil {
 			fail(w, err)
 		}
 	}
@@ -321,6 +322,9 @@ func explained(err error) *model.Error {
 		if errors.Is(err, context.DeadlineExceeded) {
 			e = model.Errorf(model.CodeUnavailable, "the cluster did not answer in time").Because("%v", err).
 				Try("a majority of the masters must answer; see which ones do: appliance status")
+		} else if errors.Is(err, context.Canceled) {
+			e = model.Errorf(model.CodeUnavailable, "the request was interrupted").Because("the node stops, or the client has closed its side of the connection").
+				Try("check the present state before you try again")
 		}
 	}
 	return e
