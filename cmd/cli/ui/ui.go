@@ -3,6 +3,8 @@
 package ui
 
 import (
+	"bufio"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -19,13 +21,14 @@ import (
 
 // Printer writes tables and lines.
 type Printer struct {
-	w   io.Writer
+	w   *bufio.Writer // it keeps the first error
 	tab *tabwriter.Writer
 }
 
 // NewPrinter returns a printer to w. Call Flush at the end.
 func NewPrinter(w io.Writer) *Printer {
-	return &Printer{w: w, tab: tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)}
+	buf := bufio.NewWriter(w)
+	return &Printer{w: buf, tab: tabwriter.NewWriter(buf, 0, 4, 2, ' ', 0)}
 }
 
 // Row writes one row of a table. Its cells are escaped, also their tabs and line breaks.
@@ -41,12 +44,13 @@ func (p *Printer) Row(cells ...any) {
 
 // Line ends the table before it and writes a line of text, see Escape.
 func (p *Printer) Line(format string, args ...any) {
-	_ = p.tab.Flush() // reported by Flush at the end
+	_ = p.tab.Flush() // errors are reported by Flush at the end
 	fmt.Fprintln(p.w, Escape(fmt.Sprintf(format, args...)))
+	_ = p.w.Flush()
 }
 
-// Flush writes what is buffered.
-func (p *Printer) Flush() error { return p.tab.Flush() }
+// Flush writes what is buffered. It also fails if an earlier write has.
+func (p *Printer) Flush() error { return cmp.Or(p.tab.Flush(), p.w.Flush()) }
 
 // Escape writes control characters, except for tabs and line breaks, and bytes that are not UTF-8 as Go does in strings:
 // \x1b. Apps choose the names of their files and the output of their checks, and must not control a terminal with them.
