@@ -12,6 +12,7 @@ import (
 	"io"
 	"net/http"
 	"sync"
+	"syscall"
 	"time"
 
 	"appliance/raft/model"
@@ -252,14 +253,23 @@ func Run(ctx context.Context, c Command, s Streams, send func(ctx context.Contex
 	body, w := io.Pipe()
 	defer w.Close()                                                        // the node waits for the end of the request
 	defer context.AfterFunc(ctx, func() { w.CloseWithError(ctx.Err()) })() // and net/http for that of a read
-	to := &frames{to: w}
+	to, unread := &frames{to: w}, make(chan error, 1)
+	defer func() {
+		if len(unread) > 0 {
+			code, err = 0, fmt.Errorf("the command was ended, because its input cannot be read: %w", <-unread)
+		}
+	}()
 	go func() {
 		if to.write(begin, first) != nil {
 			return // send fails, too
 		}
 		go to.writeSizes(s.Resize)
 		if s.In != nil {
-			_, _ = io.Copy(stream{to, input}, s.In)
+			// Actions know an early end by themselves. ErrClosedPipe is the end of the request, EBADF the input of nohup(1).
+			if _, err := io.Copy(stream{to, input}, s.In); err != nil && c.Do == "" && !errors.Is(err, io.ErrClosedPipe) && !errors.Is(err, syscall.EBADF) {
+				unread <- err
+				w.CloseWithError(err)
+			}
 		}
 		_ = to.write(input, nil)
 	}()

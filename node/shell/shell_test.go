@@ -10,7 +10,9 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"syscall"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"appliance/raft/model"
@@ -154,6 +156,23 @@ func TestCommandEndsWithItsCaller(t *testing.T) {
 					t.Errorf("%v, want the context's error", err)
 				}
 			})
+		}
+	}
+}
+
+// A command must not take the part that could be read for all of its input. But nohup gives one that is not open for reading.
+func TestUnreadableInputIsAnError(t *testing.T) {
+	for _, http2 := range []bool{false, true} {
+		srv := server(t, http2, func(_ context.Context, _ Command, spec runtime.ExecSpec) (int, error) {
+			_, _ = io.Copy(io.Discard, spec.Stdin) // for a process, an error is the end of its input
+			return 0, nil
+		})
+		for cause, fails := range map[error]bool{syscall.EIO: true, syscall.EBADF: false} {
+			in := io.MultiReader(strings.NewReader("part"), iotest.ErrReader(cause))
+			_, err := call(t.Context(), srv, Streams{In: in, Out: io.Discard})
+			if (err != nil) != fails || fails && !errors.Is(err, cause) {
+				t.Errorf("http2 %v, %v: the result is %v", http2, cause, err)
+			}
 		}
 	}
 }
