@@ -19,6 +19,9 @@ import (
 // PathLogs is the path of ServeHTTP on every node.
 const PathLogs = "/rpc/logs"
 
+// failureTrailer has the text of an error after the first output.
+const failureTrailer = "Appliance-Logs-Failure"
+
 // Reader reads the output of tasks for one node.
 type Reader struct {
 	Node   string // id
@@ -59,6 +62,9 @@ func (r *Reader) Logs(ctx context.Context, t *model.Task, stream string, follow 
 	if _, err = io.Copy(w, resp.Body); err != nil && ctx.Err() == nil {
 		return model.SilentNode(node.Name, err)
 	}
+	if why := resp.Trailer.Get(failureTrailer); why != "" {
+		return model.Errorf(model.CodeInternal, "node %s cannot read all output of task %s", node.Name, t.ID).Because("%s", why)
+	}
 	return err
 }
 
@@ -66,10 +72,24 @@ func (r *Reader) Logs(ctx context.Context, t *model.Task, stream string, follow 
 func (r *Reader) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	q := req.URL.Query()
 	tail, _ := strconv.Atoi(q.Get("tail"))
-	out := wire.Flushing(w)
-	if err := r.copy(req.Context(), q.Get("task"), q.Get("stream"), runtime.LogOptions{Follow: q.Has("follow"), Tail: tail}, out); err != nil {
+	out := &begun{to: wire.Flushing(w)}
+	err := r.copy(req.Context(), q.Get("task"), q.Get("stream"), runtime.LogOptions{Follow: q.Has("follow"), Tail: tail}, out)
+	if err != nil && out.yes {
+		w.Header().Set(http.TrailerPrefix+failureTrailer, err.Error())
+	} else if err != nil {
 		http.Error(w, err.Error(), http.StatusNotFound)
 	}
+}
+
+// begun notes whether it was written to.
+type begun struct {
+	to  io.Writer
+	yes bool
+}
+
+func (b *begun) Write(p []byte) (int, error) {
+	b.yes = true
+	return b.to.Write(p)
 }
 
 // copy copies the output of a task of this node. The arguments may come from another
