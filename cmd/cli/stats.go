@@ -58,6 +58,9 @@ It needs the same permission as "appliance exec".`,
 				return err
 			}
 			list := client.usage(cmd.Context(), tasks)
+			if err := cmd.Context().Err(); err != nil {
+				return err
+			}
 			return a.show(list, func(p *ui.Printer) { printUsage(p, list) })
 		},
 	}
