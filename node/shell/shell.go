@@ -172,10 +172,10 @@ func (f *frames) serve(ctx context.Context, c Command, in io.Reader, run func(co
 	}
 	go func() {
 		err := receiveInput(ctx, in, feed, sizes)
-		feed.CloseWithError(err)
-		if err != nil {
-			cancel() // the caller is gone
+		if c.Do != "" { // a process would take the error for the end of its input, and could act on that before it is killed
+			feed.CloseWithError(err)
 		}
+		cancel() // the caller is gone
 	}()
 	spec := runtime.ExecSpec{Args: c.Args, Env: c.Env, User: c.User, WorkDir: c.WorkDir, TTY: c.TTY,
 		Stdin: stdin, Stdout: stream{f, output}, Stderr: stream{f, errorOut}, Resize: sizes}

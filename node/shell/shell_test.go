@@ -160,13 +160,53 @@ func TestCommandEndsWithItsCaller(t *testing.T) {
 	}
 }
 
+// process returns a command that succeeds at the end of its input, which for a process is any error, too. To kill it takes a moment.
+func process(killed chan<- bool) func(context.Context, Command, runtime.ExecSpec) (int, error) {
+	return func(ctx context.Context, _ Command, spec runtime.ExecSpec) (int, error) {
+		ended := make(chan struct{})
+		go func() {
+			defer close(ended)
+			_, _ = io.Copy(spec.Stdout, spec.Stdin)
+		}()
+		select {
+		case <-ended:
+		case <-ctx.Done():
+			select {
+			case <-ended:
+			case <-time.After(50 * time.Millisecond):
+				killed <- true
+				return 0, ctx.Err()
+			}
+		}
+		killed <- false
+		return 0, nil
+	}
+}
+
+// A database would commit a part of a dump.
+func TestLostCallerIsNotTheEndOfInput(t *testing.T) {
+	for _, http2 := range []bool{false, true} {
+		killed := make(chan bool, 1)
+		srv := server(t, http2, process(killed))
+		ctx, interrupt := context.WithCancel(t.Context())
+		rest, more := io.Pipe()
+		screen, out := io.Pipe()
+		go func() {
+			_, _ = io.ReadFull(screen, make([]byte, len("part")))
+			interrupt()
+		}()
+		_, err := call(ctx, srv, Streams{In: io.MultiReader(strings.NewReader("part"), rest), Out: out})
+		if !<-killed || err == nil {
+			t.Errorf("http2 %v: the command has seen the end of its input; the caller got %v", http2, err)
+		}
+		more.Close()
+	}
+}
+
 // A command must not take the part that could be read for all of its input. But nohup gives one that is not open for reading.
 func TestUnreadableInputIsAnError(t *testing.T) {
 	for _, http2 := range []bool{false, true} {
-		srv := server(t, http2, func(_ context.Context, _ Command, spec runtime.ExecSpec) (int, error) {
-			_, _ = io.Copy(io.Discard, spec.Stdin) // for a process, an error is the end of its input
-			return 0, nil
-		})
+		srv := server(t, http2, process(make(chan bool, 2)))
 		for cause, fails := range map[error]bool{syscall.EIO: true, syscall.EBADF: false} {
 			in := io.MultiReader(strings.NewReader("part"), iotest.ErrReader(cause))
 			_, err := call(t.Context(), srv, Streams{In: in, Out: io.Discard})
