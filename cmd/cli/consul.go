@@ -9,8 +9,8 @@ import (
 	"appliance/raft/model"
 )
 
-// maxConsulBody is above the size limit of a value in the key-value store.
-const maxConsulBody = 1 << 20
+// maxConsulBody limits an answer, in bytes. The largest are lists of keys.
+const maxConsulBody = 256 << 20
 
 // consul makes one call of the Consul API.
 func (c *Client) consul(ctx context.Context, method, path string, body io.Reader) ([]byte, error) {
@@ -28,7 +28,7 @@ func (c *Client) consul(ctx context.Context, method, path string, body io.Reader
 		return nil, c.unreachable(err)
 	}
 	defer resp.Body.Close()
-	raw, err := io.ReadAll(io.LimitReader(resp.Body, maxConsulBody))
+	raw, err := io.ReadAll(http.MaxBytesReader(nil, resp.Body, maxConsulBody))
 	switch {
 	case err != nil:
 		return nil, err
