@@ -84,6 +84,20 @@ type Term struct {
 	MaxBytes uint64
 }
 
+// Replay opens a volume that Lead shall serve, which takes long after a crash. It leaves errors and a damaged log to Lead.
+func (s *Server) Replay(name string) {
+	s.mu.Lock()
+	p := s.place(name)
+	s.mu.Unlock()
+	if !p.use.TryLock() { // a primary may keep it for good
+		return
+	}
+	defer p.use.Unlock()
+	if s.mayOpenCopy(name) == nil && p.copy.Open() == nil && store.CheckLog(filepath.Join(s.dir, name, "store")) == nil {
+		_, _ = p.copy.Position()
+	}
+}
+
 // Lead serves a volume whose data this node has, and keeps copies of it on other nodes. If it serves the
 // volume already, only the wanted copies and the quota change.
 func (s *Server) Lead(name string, t Term) error {

@@ -60,6 +60,7 @@ type worker struct {
 
 	mu      sync.Mutex // held while the volume is opened, closed or handed over
 	claimed bool       // claim has succeeded, and the volume was not opened since
+	began   bool       // it has tried to open the volume
 }
 
 // run returns when the volume was removed, or ctx ends.
@@ -112,6 +113,10 @@ func (w *worker) open(ctx context.Context, stay bool) (done bool) {
 		defer func() { <-w.opening }()
 	case <-time.After(watchEvery): // the others are slow
 	}
+	if !w.began { // later, a copy that counts as complete may be known to be unfit
+		w.began = true
+		w.replay(ctx)
+	}
 	if !v.sync(ctx) {
 		return false
 	}
@@ -124,6 +129,30 @@ func (w *worker) open(ctx context.Context, stay bool) (done bool) {
 		return false
 	}
 	return w.lead(ctx, vol)
+}
+
+// replayTime is how long apps wait for a primary that replays its log, before a complete copy takes its place.
+const replayTime = time.Second
+
+// replay opens the volume's log. If that takes long, another master gets the volume meanwhile: one that is back soon after a
+// crash was never lost, but the others have the volume open.
+func (w *worker) replay(ctx context.Context) {
+	v := w.v
+	replaying, done := context.WithCancel(ctx)
+	var all sync.WaitGroup
+	defer all.Wait()
+	all.Go(func() {
+		defer done()
+		v.server.Replay(w.identity)
+	})
+	if sleep.For(replaying, replayTime) != nil || !v.sync(ctx) || replaying.Err() != nil {
+		return
+	}
+	if vol := identified(v.Store.Snapshot(), w.identity); v.shallServe(vol) {
+		if err := v.replace(ctx, vol, v.Node.Name+" has started again, and still replays its log"); err != nil && ctx.Err() == nil {
+			v.Log.Warn("no other master can serve a volume yet", "volume", w.identity, "err", err)
+		}
+	}
 }
 
 // claim raises the epoch of a volume's row. So no change can be stored any more that this node has proposed while it last

@@ -332,6 +332,37 @@ func TestPrimaryWithADamagedLogLeavesTheVolumeToACopy(t *testing.T) {
 	}
 }
 
+// A master that is killed is back before anybody takes it for lost. Apps must not wait until it has replayed a long log.
+func TestPrimaryThatReplaysItsLogLeavesTheVolumeToACopy(t *testing.T) {
+	t.Parallel()
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	m, volume := all["mm1"], replicated(t, c, "data")
+	if err := m.write(t, volume(), "f", []byte("x")); err != nil {
+		t.Fatal(err)
+	}
+	w, _ := m.workers.Load("data@1")
+	w.(*worker).mu.Lock()
+	unlock := sync.OnceFunc(w.(*worker).mu.Unlock)
+	defer unlock()
+	if err := m.server.Yield("data@1", false); err != nil {
+		t.Fatal(err)
+	}
+	_, end := hangAt(t, filepath.Join(m.dir, "data@1", "store", "data", "02", "2"))
+	var started sync.WaitGroup
+	defer started.Wait()
+	defer end()
+	started.Go(func() { m.adopt(t.Context(), c.Store.Snapshot()) })
+	eventually(t, "the copy serves it", func() bool { return all["mm2"].server.Serves("data@1") })
+	end()
+	started.Wait()
+	if m.server.Serves("data@1") {
+		t.Fatal("two masters serve it")
+	}
+	unlock()
+	moveAsAsked(t, c, volume, m)
+}
+
 // The leader asks ten times a second, for as long as the primary is lost.
 func TestMissingCopyIsLoggedOnce(t *testing.T) {
 	var log bytes.Buffer
