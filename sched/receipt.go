@@ -17,20 +17,24 @@ func (t *term) receipt(snap *state.Snapshot, d *model.Deployment, tasks []*model
 			r = *measured
 		}
 	}
-	if rel := state.Releases.Get(snap, model.ReleaseKey(d.App, d.To)); rel != nil && r.Digest == "" {
+	rel := state.Releases.Get(snap, model.ReleaseKey(d.App, d.To))
+	if rel != nil && r.Digest == "" {
 		r.Digest = rel.Digest
 	}
 	r.Took = model.Duration(end.At.Sub(d.StartedAt))
 	if r.FirstHealthy == 0 {
-		r.FirstHealthy = firstHealthy(d, tasks)
+		r.FirstHealthy = firstHealthy(d, tasks, rel != nil && len(rel.Spec.Checks) > 0)
 	}
 	r.Passed = end.State == model.DeploymentSucceeded && r.Failed == 0
 	return &r
 }
 
-func firstHealthy(d *model.Deployment, tasks []*model.Task) model.Duration {
+func firstHealthy(d *model.Deployment, tasks []*model.Task, hasChecks bool) model.Duration {
 	var first time.Time
 	for _, t := range tasks {
+		if hasChecks && t.Status.ReadyAt.IsZero() {
+			continue
+		}
 		at := latest(t.Status.StartedAt, t.Status.ReadyAt)
 		if t.Release == d.To && !at.Before(d.StartedAt) && (first.IsZero() || at.Before(first)) {
 			first = at
