@@ -145,7 +145,8 @@ func (a *app) appLogs(ctx context.Context, c *Client, id string, f logFlags) err
 		}
 	}
 	if len(ids) == 0 {
-		return model.Errorf(model.CodeConflict, "no instance of %s has started", id).Because("no node was chosen yet").Try("see why: appliance why %s", id)
+		return model.Errorf(model.CodeConflict, "no instance of %s runs", id).Because("no node was chosen yet for the next one").
+			Try("see why, and the last output if instances have failed: appliance why %s", id)
 	}
 	return a.taskLogs(ctx, c, ids, f)
 }

@@ -66,3 +66,17 @@ func TestLogsGoOnWithoutOneNode(t *testing.T) {
 		}
 	}
 }
+
+// Between two attempts of an app that keeps failing, its only task has no node.
+func TestLogsOfAnAppThatWaitsForItsNextAttempt(t *testing.T) {
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, `[{"id": "next"}]`) }))
+	defer srv.Close()
+	a := &app{address: srv.URL}
+	c, err := a.client()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := a.appLogs(t.Context(), c, "/test/db", logFlags{}); err == nil || headline(err) != "no instance of /test/db runs" {
+		t.Error(err)
+	}
+}
