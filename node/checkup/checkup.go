@@ -67,9 +67,8 @@ func (c *Service) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 
 // Checkup asks every node for its findings.
 func (c *Service) Checkup(ctx context.Context) doctor.Report {
-	own, shared := c.Watchdogs.Findings()
 	snap := c.Store.Snapshot()
-	out := doctor.Report{Node: c.Name, Checked: []string{c.Name}, Checks: doctor.Checks, Findings: append(shared, own...), Ports: api.ReachablePorts(snap)}
+	out := doctor.Report{Node: c.Name, Checked: []string{c.Name}, Checks: doctor.Checks, Ports: api.ReachablePorts(snap)}
 	out.BackedUp = new(c.Members.Cluster().BackedUp)
 	out.Findings = append(out.Findings, statecheck.Findings(snap)...)
 	out.Findings = append(out.Findings, certificates(snap)...)
@@ -102,6 +101,8 @@ func (c *Service) Checkup(ctx context.Context) doctor.Report {
 		})
 	}
 	wg.Wait()
+	own, shared := c.Watchdogs.Findings() // only now: ask relies on those that have appeared while it waited
+	out.Findings = slices.Insert(out.Findings, 0, append(shared, own...)...)
 	for i, f := range out.Findings {
 		out.Findings[i] = f.Explained(signs[f.Subject])
 	}
