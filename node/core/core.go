@@ -225,12 +225,12 @@ func (p Proposer) commit(ctx context.Context, c command.Command, raw []byte) (co
 // Unavailable converts an error of raft to one for users.
 func Unavailable(err error) error {
 	switch {
+	case errors.Is(err, raft.ErrUnknownOutcome): // first: it wraps the error of the last attempt, which may have found no leader
+		return model.Errorf(model.CodeUnavailable, "it is not known whether the change was made").Because("%v", err).
+			Try("check the present state before you try again; see whether a majority of the masters answers: appliance status")
 	case errors.Is(err, raft.ErrNoLeader), errors.Is(err, context.DeadlineExceeded):
 		return model.Errorf(model.CodeUnavailable, "the cluster cannot accept changes now").Because("%s", Leaderless(err)).
 			Try("a majority of the masters must run and reach each other; see which ones answer: appliance status")
-	case errors.Is(err, raft.ErrUnknownOutcome):
-		return model.Errorf(model.CodeUnavailable, "it is not known whether the change was made").Because("%v", err).
-			Try("check the present state before you try again")
 	case errors.Is(err, raft.ErrDisk):
 		return model.Errorf(model.CodeExhausted, "the leader cannot write its log").Because("%v", err).Try("free some space on the leader's disk")
 	case errors.Is(err, raft.ErrDenied):

@@ -1,10 +1,13 @@
 package core
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"appliance/discovery/consul"
+	"appliance/raft"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
@@ -93,5 +96,13 @@ func TestAgentsCannotEvadeTheRulesForApps(t *testing.T) {
 		if err := Authorize(c.Store.Snapshot(), wire.Peer{Identity: pki.Identity{ID: "a1", Role: model.RoleAgent}}, raw); (err == nil) != tc.ok {
 			t.Errorf("%s: %v", tc.name, err)
 		}
+	}
+}
+
+// The leader has got the proposal, its answer was lost, and then this node has found no leader.
+func TestUnknownOutcomeIsNotCalledUnchanged(t *testing.T) {
+	err := Unavailable(fmt.Errorf("%w: no confirmation in time (%w)", raft.ErrUnknownOutcome, raft.ErrNoLeader))
+	if said := err.Error(); !strings.Contains(said, "not known whether") || strings.Contains(said, "nothing was changed") {
+		t.Error(said)
 	}
 }

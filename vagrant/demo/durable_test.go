@@ -39,6 +39,9 @@ func testLostMasters(t *testing.T, s *Demo, gone int, says string) {
 	if _, err := s.run(t.Context(), append([]string{"lab", "stop"}, names...)...); err != nil {
 		t.Fatal(err)
 	}
+	for _, verb := range []string{"status", "doctor"} { // first: until the loss is noticed, the outcome of a change may be unknown
+		t.Run(verb+" reports it", func(t *testing.T) { s.waitForText(t, verb, says) })
+	}
 	for _, tt := range []struct {
 		name string
 		args []string
@@ -50,9 +53,6 @@ func testLostMasters(t *testing.T, s *Demo, gone int, says string) {
 		t.Run(tt.name, func(t *testing.T) {
 			s.refused(t, 1, tt.want, func(ctx context.Context) (Result, error) { return s.Command(ctx, tt.args...) })
 		})
-	}
-	for _, verb := range []string{"status", "doctor"} {
-		t.Run(verb+" reports it", func(t *testing.T) { s.waitForText(t, verb, says) })
 	}
 	t.Run("apps are served and names resolved", func(t *testing.T) {
 		for env, want := range instances {
