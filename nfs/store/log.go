@@ -269,7 +269,7 @@ func (w *wal) lead(sync bool) {
 		}
 	}
 	if err != nil && w.err == nil {
-		w.err = fmt.Errorf("%w: write-ahead log: %w; free or replace the disk, then restart", ErrFailed, err)
+		w.err = fmt.Errorf("%w: write-ahead log: %w", ErrFailed, err)
 	}
 	if err == nil {
 		w.written = b.Last
@@ -292,6 +292,9 @@ func (w *wal) commit(b Batch) error {
 		err = w.f.Sync()
 	}
 	w.writing.Store(nil)
+	if err != nil {
+		err = fmt.Errorf("%w; free or replace the disk, then restart", err)
+	}
 	return errors.Join(err, shipped())
 }
 

@@ -143,6 +143,22 @@ func (copied) Ship(Batch) func() error { return func() error { return nil } }
 func (copied) Acked() []uint64         { return nil }
 func (c copied) Copied() bool          { return bool(c) }
 
+// replaced is the shipper of a primary whose place another one has taken.
+type replaced struct{ copied }
+
+func (replaced) Ship(Batch) func() error { return func() error { return errors.New("it has moved") } }
+
+func TestReplacedPrimaryDoesNotBlameItsDisk(t *testing.T) {
+	v := open(t, t.TempDir(), Options{})
+	defer crash(v)
+	ino := create(t, v, "f")
+	_, _ = v.Lead(replaced{}, 1) // it may write a record, too
+	_, _ = v.Write(ino, 0, []byte("x"), true, Origin{})
+	if err := v.Wait(v.Position().LSN); err == nil || !strings.HasSuffix(err.Error(), "it has moved") {
+		t.Error(err)
+	}
+}
+
 // If others have filled the disk, a copy takes over. Only without one does the app get an error.
 func TestPrimaryLeavesAFullDisk(t *testing.T) {
 	for _, alone := range []bool{false, true} {
