@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -32,17 +33,20 @@ import (
 const PathBackup = "/rpc/volume"
 
 // Backup writes a copy of a volume as a tar archive, from the master that serves it. The copy has the
-// state of one moment; see store.Volume.Backup. It fails when ctx ends or the volume leaves that master, even if its disk hangs.
+// state of one moment; see store.Volume.Backup. It fails when ctx ends or the volume leaves that master, even if its disk hangs,
+// and if it stalls while this master is cut off.
 func (v *Service) Backup(ctx context.Context, vol *model.Volume, w io.Writer) error {
 	ctx, cancel := context.WithCancelCause(ctx)
+	out := &watchedWriter{Writer: w}
 	var watching sync.WaitGroup
 	watching.Go(func() { cancel(v.awaitDeparture(ctx, vol)) })
+	watching.Go(func() { cancel(v.awaitCutOff(ctx, out)) })
 	defer watching.Wait()
 	defer cancel(nil)
 	if vol.Primary == v.Node.ID {
-		return v.backupHere(ctx, vol, w)
+		return v.backupHere(ctx, vol, out)
 	}
-	return v.backupThere(ctx, vol, w)
+	return v.backupThere(ctx, vol, out)
 }
 
 // awaitDeparture returns why a volume is not with its primary any more, or that ctx has ended.
@@ -59,6 +63,23 @@ func (v *Service) awaitDeparture(ctx context.Context, vol *model.Volume) error {
 			return err
 		}
 	}
+}
+
+// cutOffSyncs is how many calls of sync in a row fail only if that is more than an election.
+const cutOffSyncs = 3
+
+// awaitCutOff returns when a copy gets no data and this master reaches no leader, or when ctx has ended. Such a master
+// learns of no departure, and the end of the copy waits for writes that no other master confirms.
+func (v *Service) awaitCutOff(ctx context.Context, out *watchedWriter) error {
+	for failed := 0; failed < cutOffSyncs; {
+		if err := sleep.For(ctx, watchEvery); err != nil {
+			return err
+		}
+		if failed++; out.used.Swap(false) || v.sync(ctx) {
+			failed = 0
+		}
+	}
+	return errors.New("this master has lost contact with the majority of the masters")
 }
 
 // backupHere is pack, but does not wait for the disk after ctx has ended.
@@ -107,7 +128,7 @@ func (v *Service) ServeBackup(w http.ResponseWriter, r *http.Request) {
 	out := &watchedWriter{Writer: w}
 	if err := v.pack(r.Context(), r.URL.Query().Get("id"), out); err != nil {
 		v.Log.Warn("cannot copy a volume for a backup", "err", err)
-		if out.used {
+		if out.used.Load() {
 			panic(http.ErrAbortHandler) // the receiver must not take it for complete
 		}
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
@@ -116,11 +137,11 @@ func (v *Service) ServeBackup(w http.ResponseWriter, r *http.Request) {
 
 type watchedWriter struct {
 	io.Writer
-	used bool
+	used atomic.Bool
 }
 
 func (w *watchedWriter) Write(p []byte) (int, error) {
-	w.used = true
+	w.used.Store(true)
 	return w.Writer.Write(p)
 }
 

@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -267,5 +268,47 @@ func TestHolesAreLeftOutOnlyIfAllMastersKnowThat(t *testing.T) {
 			t.Errorf("level %d: %d bytes, %v", level, out.Len(), err)
 		}
 		end()
+	}
+}
+
+// The end of a copy waits for the writes until then, which nobody confirms to a master that is cut off.
+func TestCopyEndsOnAMasterThatIsCutOffMeanwhile(t *testing.T) {
+	t.Parallel()
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	m, vol := all["mm1"], replicated(t, c, "data")()
+	tree, end, err := m.tree(t.Context(), vol)
+	if err = cmp.Or(err, tree.Mkdir("first", 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	defer end()
+	alone := &Service{Config: m.Config, server: m.server}
+	alone.Sync = func(context.Context) error { return errors.New("no leader") }
+	begin := func(by *Service) (*io.PipeReader, <-chan error) {
+		in, out := io.Pipe()
+		result := make(chan error, 1)
+		go func() { result <- by.Backup(t.Context(), vol, out); out.Close() }()
+		if _, err := in.Read(make([]byte, 1)); err != nil {
+			t.Fatal(<-result)
+		}
+		return in, result
+	}
+	first, withLeader := begin(m.Service)
+	second, without := begin(alone)
+	m.lost.Store("id-mm1", true)
+	all["mm2"].deaf.Lock()
+	defer all["mm2"].deaf.Unlock()
+	defer m.lost.Clear()
+	if _, err := all["mm2"].server.Position(t.Context(), vol.Identity(), vol.Primary); err != nil { // ends their connection
+		t.Fatal(err)
+	}
+	before, _ := m.server.Stats(vol.Identity())
+	go tree.Mkdir("second", 0o755)
+	eventually(t, "a write waits", func() bool { now, _ := m.server.Stats(vol.Identity()); return now.LSN > before.LSN })
+	go io.Copy(io.Discard, first)
+	go io.Copy(io.Discard, second)
+	eventually(t, "the copy ends", func() bool { return len(without) == 1 })
+	if err := <-without; !strings.Contains(fmt.Sprint(err), "lost contact") || len(withLeader) > 0 {
+		t.Errorf("without a leader: %v; with one, %d copies have ended", err, len(withLeader))
 	}
 }
