@@ -111,6 +111,9 @@ func steps[T any](s *Server, path string, fn func(ctx context.Context, req *T, r
 		ended := make(chan struct{})
 		s.jobs.Store(ended, cancel)
 		defer func() { cancel(nil); s.jobs.Delete(ended); close(ended) }()
+		if s.stopping.Load() { // after Store, so that EndBackups misses none
+			return errStopping
+		}
 		inSteps(w, r, func(_ context.Context, report func(string)) (any, error) {
 			out, err := fn(job, req, report)
 			if err != nil && errors.Is(context.Cause(job), errStopping) {
@@ -125,9 +128,10 @@ func steps[T any](s *Server, path string, fn func(ctx context.Context, req *T, r
 var errStopping = model.Errorf(model.CodeUnavailable, "the work on the backups was interrupted").Because("this master is being stopped or upgraded").
 	Try("repeat the command when it is back, or on another master")
 
-// EndBackups interrupts all work on backups, and waits until it has ended or ctx has. A node calls it while its other parts
-// still run: a backup needs them to let frozen apps go on, and only then removes its lock.
+// EndBackups interrupts all work on backups, refuses more, and waits until it has ended or ctx has. A node calls it while its other
+// parts still run: a backup needs them to let frozen apps go on, and only then removes its lock.
 func (s *Server) EndBackups(ctx context.Context) {
+	s.stopping.Store(true)
 	for _, cancel := range s.jobs.Range {
 		cancel.(context.CancelCauseFunc)(errStopping)
 	}

@@ -2,7 +2,9 @@ package api_test
 
 import (
 	"net/http"
+	"net/http/httptest"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -30,4 +32,16 @@ func TestBackupSchedule(t *testing.T) {
 	h.Must(&command.RecordBackup{At: commandtest.Start, Where: "/mnt/backup", Failed: "it lacks volumes/shop"})
 	change(`{"every": "1h"}`, time.Hour, time.Hour, "it lacks volumes/shop")
 	change(`{"every": 0}`, time.Hour, 0, "")
+}
+
+// A master that stops still answers while it hands its volumes over. A backup that began then would leave its lock.
+func TestNoBackupBeginsDuringAStop(t *testing.T) {
+	h := newFixture(t)
+	h.server.Backups = struct{ api.Backups }{} // a call panics
+	h.server.EndBackups(t.Context())
+	w := httptest.NewRecorder()
+	h.server.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodPost, "https://mm1"+api.Prefix+"/backups", strings.NewReader(`{"repository": "/mnt/backup"}`)))
+	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "being stopped") {
+		t.Errorf("status %d: %s", w.Code, w.Body)
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"appliance/discovery"
@@ -122,6 +123,8 @@ type Server struct {
 	Log  *slog.Logger
 	mux  *http.ServeMux
 	jobs sync.Map // of EndBackups: a channel that is closed at the end -> context.CancelCauseFunc
+
+	stopping atomic.Bool // EndBackups was called
 }
 
 // maxBody limits a request in bytes; specs are much smaller.
