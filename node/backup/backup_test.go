@@ -29,6 +29,7 @@ import (
 	"appliance/node/config"
 	"appliance/node/trust"
 	"appliance/node/volumes"
+	"appliance/raft"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
@@ -1110,6 +1111,20 @@ func TestRefusalOfAServerHasAdvice(t *testing.T) {
 		at := Place{Repository: address, Password: "correct horse", S3: &restic.S3Keys{ID: restictest.S3ID, Secret: "wrong"}}
 		if _, err := m.Create(t.Context(), at, 0, quiet); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%v, want %q", err, want)
+		}
+	}
+}
+
+func TestMissingLeaderIsNoFaultOfTheRepository(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	m := newMaster(t, "m")
+	m.create(t, at, 0)
+	m.Service.Sync = func(context.Context) error { return raft.ErrNoLeader }
+	_, created := m.Create(t.Context(), at, 0, quiet)
+	_, restored := m.RestoreVolume(t.Context(), at, "", "data", quiet)
+	for _, err := range []error{created, restored} {
+		if said := fmt.Sprint(err); strings.Contains(said, at.Repository) || !strings.Contains(said, "appliance status") {
+			t.Error(said)
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"appliance/node/backup/restic"
+	"appliance/node/core"
 	"appliance/raft/archive"
 	"appliance/raft/command"
 	"appliance/raft/model"
@@ -65,7 +66,7 @@ func (s *Service) read(ctx context.Context, p Place, id, volume string, report f
 		r := &reader{Service: s, repo: repo, report: report, files: files}
 		out.Backup = describe(from)
 		if err := r.Sync(ctx); err != nil {
-			return err
+			return core.Unavailable(err)
 		}
 		return s.Volumes.ExplainFull(use(r, ctx, &out)) // the repository is only read
 	})

@@ -12,6 +12,7 @@ import (
 
 	"appliance/nfs/store"
 	"appliance/node/backup/restic"
+	"appliance/node/core"
 	"appliance/raft/archive"
 	"appliance/raft/command"
 	"appliance/raft/model"
@@ -33,7 +34,7 @@ type writer struct {
 func (s *Service) write(ctx context.Context, repo *restic.Repository, report func(string)) (restic.Snapshot, error) {
 	made := restic.Snapshot{Time: time.Now().UTC(), Username: "root", Program: "appliance " + s.Version}
 	if err := s.Sync(ctx); err != nil {
-		return made, err
+		return made, core.Unavailable(err)
 	}
 	snap := s.Store.Snapshot()
 	for c := range state.Clusters.All(snap) {
