@@ -446,7 +446,7 @@ func (n *Node) openAPI(context.Context) error {
 		n.api.Certificates = n.orders
 	}
 	if n.voter != nil {
-		backups := &backup.Service{Config: backup.Config{Store: n.store, Proposer: n.proposer, Sync: n.core.Linearize, Term: n.term, Version: n.version,
+		backups := &backup.Service{Config: backup.Config{Node: n.cfg.ID, Store: n.store, Proposer: n.proposer, Sync: n.core.Linearize, Term: n.term, Version: n.version,
 			Keys: n.trust.Secrets, Images: n.blobs, Received: n.blobs.Store, Volumes: n.volumes, Exec: n.shell.Command, Log: n.log}}
 		n.api.Backups = backups
 		n.voter.OnLeadership(backups.Lead)

@@ -24,6 +24,7 @@ import (
 
 // Config is what a Service needs.
 type Config struct {
+	Node     string // id of this master
 	Store    *state.Store
 	Proposer command.Proposer
 	Sync     func(context.Context) error // waits for the newest state
@@ -213,6 +214,7 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 	if err != nil {
 		return b, err
 	}
+	repo.Owner = s.Node
 	err = repo.Locked(ctx, false, func(ctx context.Context) error {
 		made, err := s.write(ctx, repo, report)
 		if err != nil {
@@ -233,6 +235,7 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 		again, failed := restic.Open(ctx, storage, p.Password) // repo has pieces that were not stored
 		deleted := false
 		if failed == nil {
+			again.Owner = s.Node
 			deleted, failed = s.prune(ctx, again, keep, true)
 		}
 		if deleted && failed == nil {

@@ -54,6 +54,7 @@ func (s *Service) read(ctx context.Context, p Place, id, volume string, report f
 		return out, err
 	}
 	defer repo.Close()
+	repo.Owner = s.Node
 	err = repo.Reading(ctx, func(ctx context.Context) error {
 		from, err := find(ctx, repo, p, id, volume, report)
 		if err != nil {

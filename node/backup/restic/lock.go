@@ -3,6 +3,7 @@ package restic
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -19,7 +20,13 @@ type lock struct {
 	Hostname  string    `json:"hostname"`
 	Username  string    `json:"username"`
 	PID       int       `json:"pid"`
+	// restic ignores these two.
+	Owner   string `json:"owner,omitempty"` // Repository.Owner
+	Process string `json:"process,omitempty"`
 }
+
+// process tells this process from others of its owner. After a reboot the PID may be the same.
+var process = rand.Text()
 
 const (
 	lockStale   = 30 * time.Minute
@@ -97,7 +104,7 @@ func (r *Repository) Reading(ctx context.Context, fn func(context.Context) error
 
 func (r *Repository) putLock(ctx context.Context, exclusive bool) (ID, error) {
 	host, _ := os.Hostname() // for people
-	id, err := r.saveDocument(ctx, lockDir, lock{Time: time.Now(), Exclusive: exclusive, Hostname: host, Username: "root", PID: os.Getpid()})
+	id, err := r.saveDocument(ctx, lockDir, lock{Time: time.Now(), Exclusive: exclusive, Hostname: host, Username: "root", PID: os.Getpid(), Owner: r.Owner, Process: process})
 	if err != nil {
 		abandon(id)
 	}
@@ -155,7 +162,7 @@ func (r *Repository) stillLocked(ctx context.Context) error {
 }
 
 // free returns ErrLocked if another program has a lock that excludes ours, and describes the one that lasts longest.
-// It removes stale ones.
+// It removes stale ones, and those that an earlier process of the owner has left.
 func (r *Repository) free(ctx context.Context, exclusive bool, own ID) error {
 	files, err := r.storage.List(ctx, lockDir)
 	if err != nil {
@@ -177,7 +184,7 @@ func (r *Repository) free(ctx context.Context, exclusive bool, own ID) error {
 		}
 		if _, ours := abandoned.Load(id); ours {
 			_ = r.storage.Remove(ctx, f.Name) // for others
-		} else if time.Since(l.Time) > lockStale {
+		} else if time.Since(l.Time) > lockStale || r.Owner != "" && l.Owner == r.Owner && l.Process != process {
 			if err := r.storage.Remove(ctx, f.Name); err != nil {
 				return err
 			}

@@ -105,6 +105,9 @@ type config struct {
 
 // Repository is an open repository. Not safe for concurrent use.
 type Repository struct {
+	// Owner is written into locks, and may be empty. Only one process at a time may work with the same.
+	Owner string
+
 	storage Storage
 	key     *key
 	config  config

@@ -425,6 +425,30 @@ func TestFreeWithoutRoom(t *testing.T) {
 	check(t, reopen(t, d), rest, small)
 }
 
+func TestLockOfAnEarlierProcess(t *testing.T) {
+	r := create(t, Dir(t.TempDir()))
+	for _, c := range []struct {
+		owner string
+		left  lock
+		want  error
+	}{
+		{"mm1", lock{Owner: "mm1", Process: "killed"}, nil},
+		{"mm1", lock{Owner: "mm1", Process: process}, ErrLocked},
+		{"mm1", lock{Owner: "mm2", Process: "other"}, ErrLocked},
+		{"", lock{}, ErrLocked}, // of restic
+	} {
+		r.Owner, c.left.Time, c.left.Exclusive = c.owner, time.Now(), true
+		id, err := r.saveDocument(t.Context(), lockDir, c.left)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := r.free(t.Context(), false, ID{}); !errors.Is(err, c.want) {
+			t.Errorf("%+v: %v", c, err)
+		}
+		r.removeLock(t.Context(), id, time.Minute)
+	}
+}
+
 func TestLocks(t *testing.T) {
 	d := Dir(t.TempDir())
 	a, b := create(t, d), reopen(t, d)
