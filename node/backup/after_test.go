@@ -18,7 +18,7 @@ import (
 // byTask is master, with commands that are recorded by their task, and need one that runs. They fail while failing is set.
 func (c *frozen) byTask(failing *atomic.Bool) *member {
 	m := c.master("")
-	m.Exec = func(ctx context.Context, in *model.Task, args []string, _ io.Writer) (int, error) {
+	m.Exec = func(ctx context.Context, in *model.Task, _ uint64, args []string, _ io.Writer) (int, error) {
 		switch t := state.Tasks.Get(c.Store.Snapshot(), in.ID); {
 		case m.cut.Load() || t != nil && t.Unreachable():
 			return 0, model.Errorf(model.CodeUnavailable, "the node does not answer")

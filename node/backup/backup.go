@@ -35,7 +35,7 @@ type Config struct {
 	Received *blob.Store // where restored images are stored first
 	Volumes  Volumes
 	// Exec runs a command in a task. See shell.Server.Command.
-	Exec func(ctx context.Context, t *model.Task, args []string, stderr io.Writer) (exitCode int, err error)
+	Exec func(ctx context.Context, t *model.Task, epoch uint64, args []string, stderr io.Writer) (exitCode int, err error)
 	Log  *slog.Logger
 
 	stateLimit uint64 // 0: command.MaxRestore; only tests set it

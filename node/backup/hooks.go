@@ -229,7 +229,7 @@ func (w *writer) around(ctx context.Context, apps []hooked, volumes []string) er
 		default:
 			prepared = append(prepared, h)
 			if len(h.hooks.Before) > 0 {
-				w.hook("before", h.name(), func() error { return w.run(ctx, h.in, h.hooks.Before, h.hooks.Limit()) })
+				w.hook("before", h.name(), func() error { return held.run(ctx, h.in, h.hooks.Before, h.hooks.Limit()) })
 			}
 		}
 	}
@@ -261,11 +261,11 @@ func (w *writer) hook(when, app string, run func() error) {
 }
 
 // run runs a command in an instance.
-func (s *Service) run(ctx context.Context, in *model.Task, args []string, limit time.Duration) error {
+func (h *hold) run(ctx context.Context, in *model.Task, args []string, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var said restic.LastWords
-	code, err := s.Exec(ctx, in, args, &said)
+	code, err := h.Exec(ctx, in, h.latest.Load(), args, &said)
 	switch {
 	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return fmt.Errorf("it has not ended within %s (backup.timeout in the app file)", limit)

@@ -45,7 +45,7 @@ func TestHooks(t *testing.T) {
 	var did []string
 	fail, away := map[string]error{}, false
 	m.Volumes = copier{m.Volumes, &did}
-	m.Exec = func(ctx context.Context, task *model.Task, args []string, stderr io.Writer) (int, error) {
+	m.Exec = func(ctx context.Context, task *model.Task, _ uint64, args []string, stderr io.Writer) (int, error) {
 		if _, limited := ctx.Deadline(); !limited || ctx.Err() != nil {
 			t.Errorf("%v runs without a time limit, or after it", args)
 		}
@@ -97,7 +97,7 @@ func TestAppsThatShareAVolumeAreAllPrepared(t *testing.T) {
 	m.Volumes = copier{m.Volumes, &did}
 	var thawing sync.WaitGroup
 	thawing.Add(3)
-	m.Exec = func(_ context.Context, _ *model.Task, args []string, _ io.Writer) (int, error) {
+	m.Exec = func(_ context.Context, _ *model.Task, _ uint64, args []string, _ io.Writer) (int, error) {
 		if slices.Contains([]string{"-a", "-b", "-d"}, args[0]) { // none of them waits for the end of another
 			thawing.Done()
 			if thawing.Wait(); args[0] != "-a" {
@@ -136,7 +136,7 @@ func TestEachInstanceWithAVolumeIsPrepared(t *testing.T) {
 		var did []string
 		var mu sync.Mutex
 		m.Volumes = copier{m.Volumes, &did}
-		m.Exec = func(_ context.Context, in *model.Task, args []string, _ io.Writer) (int, error) {
+		m.Exec = func(_ context.Context, in *model.Task, _ uint64, args []string, _ io.Writer) (int, error) {
 			mu.Lock()
 			defer mu.Unlock()
 			did = append(did, map[string]string{"freeze": fmt.Sprint("+", in.Instance), "thaw": "-"}[args[0]])
@@ -162,7 +162,7 @@ func TestAppThatStartsDuringABackup(t *testing.T) {
 		m.Run("a.1", "/test/a", "agent")
 		var did []string
 		m.Volumes = copier{m.Volumes, &did}
-		m.Exec = func(_ context.Context, _ *model.Task, args []string, _ io.Writer) (int, error) {
+		m.Exec = func(_ context.Context, _ *model.Task, _ uint64, args []string, _ io.Writer) (int, error) {
 			if did = append(did, args[0]); len(did) == 1 {
 				if m.Run("b.1", "/test/b", "agent"); firstStops {
 					m.Observe("a.1", model.TaskFinished, nil)
@@ -277,7 +277,7 @@ func TestVolumeThatIsRemovedBeforeItsHooks(t *testing.T) {
 		m.volume(t, name, "text")
 		deploy("/test/"+name, name+".1", model.VolumeMount{Name: name, Path: "/data"})
 	}
-	m.Exec = func(_ context.Context, task *model.Task, _ []string, _ io.Writer) (int, error) {
+	m.Exec = func(_ context.Context, task *model.Task, _ uint64, _ []string, _ io.Writer) (int, error) {
 		if task.ID == "a.1" {
 			m.Observe("b.1", model.TaskKilled, nil)
 			deploy("/test/b", "b.2")
@@ -312,12 +312,12 @@ func TestVolumeIsCopiedFromItsNextMaster(t *testing.T) {
 }
 
 func TestErrorOfAHookHasTheEndOfItsOutput(t *testing.T) {
-	s := Service{Config{Exec: func(_ context.Context, _ *model.Task, _ []string, stderr io.Writer) (int, error) {
+	s := Service{Config{Exec: func(_ context.Context, _ *model.Task, _ uint64, _ []string, stderr io.Writer) (int, error) {
 		fmt.Fprint(stderr, strings.Repeat("dumping a table\n", 1000))
 		fmt.Fprintln(stderr, "no space")
 		return 3, nil
 	}}}
-	if got := fmt.Sprint(s.run(t.Context(), nil, nil, time.Minute)); !strings.HasSuffix(got, "table no space") || len(got) > 2000 {
+	if got := fmt.Sprint((&hold{Service: &s}).run(t.Context(), nil, nil, time.Minute)); !strings.HasSuffix(got, "table no space") || len(got) > 2000 {
 		t.Errorf("%d bytes: %.50s", len(got), got)
 	}
 }
@@ -367,7 +367,7 @@ func TestHooksBetweenTwoReleases(t *testing.T) {
 				m.Run(ids[i], "/test/db", "agent")
 			}
 			var frozen []int
-			m.Exec = func(_ context.Context, in *model.Task, args []string, _ io.Writer) (int, error) {
+			m.Exec = func(_ context.Context, in *model.Task, _ uint64, args []string, _ io.Writer) (int, error) {
 				if args[0] == "freeze" {
 					frozen = append(frozen, in.Instance)
 				}
@@ -390,7 +390,7 @@ func TestRestoreNamesAppsThatMayBeFrozen(t *testing.T) {
 		lost.Deploy(model.AppSpec{ID: "/test/" + name, Instances: 1, Explicit: true, Volumes: []model.VolumeMount{{Name: name, Path: "/data"}}, Backup: hooks})
 		lost.Run(name+".1", "/test/"+name, "agent")
 	}
-	lost.Exec = func(context.Context, *model.Task, []string, io.Writer) (int, error) { return 0, nil }
+	lost.Exec = func(context.Context, *model.Task, uint64, []string, io.Writer) (int, error) { return 0, nil }
 	lost.create(t, at, 0)
 	if out, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil || !slices.Equal(out.Frozen, []string{"/test/wiki"}) {
 		t.Errorf("all of it: %+v %v", out, err)

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"appliance/raft/command"
@@ -48,6 +49,8 @@ type hold struct {
 	holder string
 	stop   func() // ends the extensions
 
+	latest atomic.Uint64 // epoch; not the first if others have had the lease meanwhile
+
 	mu    sync.Mutex
 	epoch uint64
 	until time.Time // nobody else has had the lease before this time
@@ -80,13 +83,16 @@ func (h *hold) take(ctx context.Context) error {
 		return err
 	}
 	var lease model.Lease
-	err = res.Decode(&lease)
+	if err := res.Decode(&lease); err != nil {
+		return err
+	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if err == nil && (h.epoch == 0 || h.epoch == lease.Epoch) {
+	h.latest.Store(max(h.latest.Load(), lease.Epoch))
+	if h.epoch == 0 || h.epoch == lease.Epoch {
 		h.epoch, h.until = lease.Epoch, take.HeldUntil(now)
 	}
-	return err
+	return nil
 }
 
 // kept returns an error if another master may have run commands in the tasks meanwhile.

@@ -52,9 +52,12 @@ func withFrozenApp(t *testing.T, test func(*frozen)) {
 func (c *frozen) master(name string) *member {
 	m := &member{cluster: c}
 	m.writer = &writer{report: quiet, Service: &Service{Config{Store: c.Store, Proposer: m, Log: slog.New(slog.DiscardHandler),
-		Exec: func(ctx context.Context, _ *model.Task, args []string, _ io.Writer) (int, error) {
+		Exec: func(ctx context.Context, _ *model.Task, epoch uint64, args []string, _ io.Writer) (int, error) {
 			if m.cut.Load() {
 				return 0, errors.New("cut off")
+			}
+			if l := state.Leases.Get(c.Store.Snapshot(), model.HookLease); l != nil && epoch != l.Epoch {
+				c.t.Errorf("%s runs %s in epoch %d, not %d", name, args[0], epoch, l.Epoch)
 			}
 			c.mu.Lock()
 			c.did = append(c.did, args[0]+" by "+name)
@@ -184,7 +187,7 @@ func TestNothingIsFrozenThatTheClusterDoesNotKnowOf(t *testing.T) {
 
 func TestCommandThatTakesTooLong(t *testing.T) {
 	withFrozenApp(t, func(c *frozen) {
-		err := c.master("a").run(c.t.Context(), state.Tasks.Get(c.Store.Snapshot(), "db.1"), []string{"freeze"}, 2*time.Second)
+		err := (&hold{Service: c.master("a").Service}).run(c.t.Context(), state.Tasks.Get(c.Store.Snapshot(), "db.1"), []string{"freeze"}, 2*time.Second)
 		if err == nil || !strings.Contains(err.Error(), "within 2s (backup.timeout") {
 			t.Error(err)
 		}

@@ -12,11 +12,15 @@ import (
 
 	"appliance/raft/model"
 	"appliance/raft/sleep"
+	"appliance/raft/state"
 	"appliance/sched/runtime"
 )
 
-// hookEnv is in the environment of the commands of Server.Command.
-const hookEnv = "APPLIANCE_BACKUP_HOOK=1"
+// These are in the environment of the commands of Server.Command. Older releases send no epoch.
+const (
+	hookEnv  = "APPLIANCE_BACKUP_HOOK=1"
+	epochEnv = "APPLIANCE_BACKUP_EPOCH=%d"
+)
 
 // killTime limits the wait for the end of a process that was killed. It may be waiting for a volume.
 const killTime = 5 * time.Second
@@ -24,12 +28,26 @@ const killTime = 5 * time.Second
 // run is Run. Before a command of Server.Command it kills the previous one, which a crash of this node may have left: that
 // must not freeze an app after this one has let it go on.
 func (s *Server) run(ctx context.Context, t *model.Task, spec runtime.ExecSpec) (int, error) {
+	if s.superseded(spec.Env) {
+		return 0, model.Errorf(model.CodeUnavailable, "another master runs the commands of a backup now")
+	}
 	if s.Runtime != nil && slices.Contains(spec.Env, hookEnv) {
 		if st, err := s.Runtime.Inspect(ctx, t.Status.Container); err == nil && st.Pid != 0 { // else Run says why
 			killHooks(ctx, st.Pid)
 		}
 	}
 	return s.Run(ctx, t, spec)
+}
+
+// superseded reports whether a command is of a master that has lost model.HookLease to one that still has it. A master that is
+// cut off from the others does not know that, and would let an app go on that another backup has frozen.
+func (s *Server) superseded(env []string) bool {
+	lease := state.Leases.Get(s.Store.Snapshot(), model.HookLease)
+	return lease != nil && !lease.Expires.IsZero() && slices.ContainsFunc(env, func(v string) bool {
+		var epoch uint64
+		_, err := fmt.Sscanf(v, epochEnv, &epoch)
+		return err == nil && epoch < lease.Epoch
+	})
 }
 
 // killHooks kills the commands with hookEnv in the container that has the process first. What such a command has left in

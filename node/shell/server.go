@@ -3,6 +3,7 @@ package shell
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"net/url"
@@ -114,16 +115,17 @@ func Post(ctx context.Context, client *http.Client, node *model.Node, path strin
 }
 
 // Command runs a hook of a backup in a task on any node, without input, and returns its exit code. An earlier one that still
-// runs there is killed. Only masters can.
-func (s *Server) Command(ctx context.Context, t *model.Task, args []string, stderr io.Writer) (int, error) {
+// runs there is killed. epoch is the caller's of model.HookLease: nothing runs while a later one is held. Only masters can.
+func (s *Server) Command(ctx context.Context, t *model.Task, epoch uint64, args []string, stderr io.Writer) (int, error) {
+	env := []string{hookEnv, fmt.Sprintf(epochEnv, epoch)}
 	if t.Node == s.Node {
-		return s.run(ctx, t, runtime.ExecSpec{Args: args, Env: []string{hookEnv}, Stdout: io.Discard, Stderr: stderr})
+		return s.run(ctx, t, runtime.ExecSpec{Args: args, Env: env, Stdout: io.Discard, Stderr: stderr})
 	}
 	node := state.Nodes.Get(s.Store.Snapshot(), t.Node)
 	if node == nil {
 		return 0, model.Errorf(model.CodeConflict, "the node of %s has left", t.ID)
 	}
-	return Run(ctx, Command{Args: args, Env: []string{hookEnv}}, Streams{Out: io.Discard, Err: stderr}, func(ctx context.Context, body io.Reader) (*http.Response, error) {
+	return Run(ctx, Command{Args: args, Env: env}, Streams{Out: io.Discard, Err: stderr}, func(ctx context.Context, body io.Reader) (*http.Response, error) {
 		return s.post(ctx, node, t, body)
 	})
 }

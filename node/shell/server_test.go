@@ -6,7 +6,9 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
+	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
 	"appliance/raft/state"
@@ -36,13 +38,27 @@ func TestCommandOnAnyNode(t *testing.T) {
 	master.Client = other.Client()
 	for task, want := range map[string]string{"ta": "a: [dump x] in ta", "tb": "b: [dump x] in tb"} {
 		var said strings.Builder
-		code, err := master.Command(t.Context(), state.Tasks.Get(c.Store.Snapshot(), task), []string{"dump", "x"}, &said)
+		code, err := master.Command(t.Context(), state.Tasks.Get(c.Store.Snapshot(), task), 1, []string{"dump", "x"}, &said)
 		if code != 3 || err != nil || said.String() != want {
 			t.Errorf("%d, %v, %q, want %q", code, err, said.String(), want)
 		}
 	}
+	for _, holder := range []string{"first", "second"} {
+		c.Must(&command.ReleaseLease{Name: model.HookLease, Holder: "first"}, &command.TakeLease{Name: model.HookLease, Holder: holder, At: time.Now(), TTL: time.Minute})
+	}
+	for _, held := range []bool{true, false} {
+		for task := range state.Tasks.All(c.Store.Snapshot()) {
+			for epoch := uint64(1); epoch <= 3; epoch++ { // a node may not know the newest yet
+				_, err := master.Command(t.Context(), task, epoch, []string{"thaw"}, new(strings.Builder))
+				if refused := model.CodeOf(err) == model.CodeUnavailable; refused != (held && epoch == 1) {
+					t.Errorf("epoch %d in %s, the second is held: %v: %v", epoch, task.ID, held, err)
+				}
+			}
+		}
+		c.Must(&command.ReleaseLease{Name: model.HookLease, Holder: "second"})
+	}
 	other.Close()
-	if _, err := master.Command(t.Context(), state.Tasks.Get(c.Store.Snapshot(), "tb"), []string{"dump"}, new(strings.Builder)); model.CodeOf(err) != model.CodeUnavailable {
+	if _, err := master.Command(t.Context(), state.Tasks.Get(c.Store.Snapshot(), "tb"), 1, []string{"dump"}, new(strings.Builder)); model.CodeOf(err) != model.CodeUnavailable {
 		t.Errorf("a node that is away: %v", err)
 	}
 }
