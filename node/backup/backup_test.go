@@ -36,6 +36,7 @@ import (
 	"appliance/raft/needs"
 	"appliance/raft/pki"
 	"appliance/raft/state"
+	"appliance/registry"
 	"appliance/registry/blob"
 	"appliance/registry/peer"
 	"appliance/registry/ref"
@@ -1115,15 +1116,25 @@ func TestRefusalOfAServerHasAdvice(t *testing.T) {
 	}
 }
 
-func TestMissingLeaderIsNoFaultOfTheRepository(t *testing.T) {
+// unreplicated has the images of a master that reaches no other.
+type unreplicated struct{ registry.Blobs }
+
+func (unreplicated) Replicate(context.Context, ref.Digest) (blob.Info, error) {
+	return blob.Info{}, blob.ErrUnavailable
+}
+
+func TestMissingMastersAreNoFaultOfTheRepository(t *testing.T) {
 	at := Place{Repository: t.TempDir(), Password: "correct horse"}
-	m := newMaster(t, "m")
+	m, next := newMaster(t, "m"), newMaster(t, "next")
+	m.image(t, "web", "layer")
 	m.create(t, at, 0)
+	next.Images = unreplicated{next.Images}
+	_, filled := next.Restore(t.Context(), at, "", quiet)
 	m.Service.Sync = func(context.Context) error { return raft.ErrNoLeader }
 	_, created := m.Create(t.Context(), at, 0, quiet)
 	_, restored := m.RestoreVolume(t.Context(), at, "", "data", quiet)
-	for _, err := range []error{created, restored} {
-		if said := fmt.Sprint(err); strings.Contains(said, at.Repository) || !strings.Contains(said, "appliance status") {
+	for _, err := range []error{filled, created, restored} {
+		if said := fmt.Sprint(err); strings.Contains(said, at.Repository) || !strings.Contains(said, "masters") {
 			t.Error(said)
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"appliance/raft/model"
 	"appliance/raft/pki"
 	"appliance/raft/state"
+	"appliance/registry/blob"
 	"appliance/registry/ref"
 )
 
@@ -307,7 +308,10 @@ func (r *reader) images(ctx context.Context) error {
 				return fmt.Errorf("%s: %w", name, err)
 			}
 		}
-		if _, err := r.Images.Replicate(ctx, d); err != nil {
+		if _, err := r.Images.Replicate(ctx, d); errors.Is(err, blob.ErrUnavailable) {
+			return model.Errorf(model.CodeUnavailable, "too few masters have stored the images of the backup").Because("%v", err).
+				Try("see which masters answer and have space: appliance doctor; then repeat the command")
+		} else if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
