@@ -182,7 +182,9 @@ func (s *stepWriter) end(result any, err error) {
 	if err == nil {
 		last.Result, err = json.Marshal(result)
 	}
-	if err != nil && !errors.As(err, &last.Error) {
+	if errors.Is(err, context.Canceled) {
+		last.Error = explained(err)
+	} else if err != nil && !errors.As(err, &last.Error) {
 		last.Error = model.Errorf(model.CodeInternal, "%v", err)
 	}
 	s.send(last)
