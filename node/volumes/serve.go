@@ -134,8 +134,8 @@ func (w *worker) open(ctx context.Context, stay bool) (done bool) {
 // replayTime is how long apps wait for a primary that replays its log, before a complete copy takes its place.
 const replayTime = time.Second
 
-// replay opens the volume's log. If that takes long, another master gets the volume meanwhile: one that is back soon after a
-// crash was never lost, but the others have the volume open.
+// replay opens the volume's log. If that takes long, a master whose copy is open gets the volume meanwhile: one that is back soon
+// after a crash was never lost. A closed copy may have lost records in its own crash, which only a comparison with this log shows.
 func (w *worker) replay(ctx context.Context) {
 	v := w.v
 	replaying, done := context.WithCancel(ctx)
@@ -145,11 +145,17 @@ func (w *worker) replay(ctx context.Context) {
 		defer done()
 		v.server.Replay(w.identity)
 	})
-	if sleep.For(replaying, replayTime) != nil || !v.sync(ctx) || replaying.Err() != nil {
-		return
-	}
-	if vol := identified(v.Store.Snapshot(), w.identity); v.shallServe(vol) {
-		if err := v.replace(ctx, vol, v.Node.Name+" has started again, and still replays its log"); err != nil && ctx.Err() == nil {
+	for sleep.For(replaying, replayTime) == nil {
+		if !v.sync(replaying) {
+			continue
+		}
+		vol := identified(v.Store.Snapshot(), w.identity)
+		if !v.shallServe(vol) {
+			return
+		}
+		open := *vol // only an open copy tells its space
+		open.InSync = slices.DeleteFunc(others(vol.InSync, v.Node.ID), func(id string) bool { return v.spaceOn(replaying, id, w.identity) == 0 })
+		if err := v.replace(ctx, &open, v.Node.Name+" has started again, and still replays its log"); err != nil && ctx.Err() == nil {
 			v.Log.Warn("no other master can serve a volume yet", "volume", w.identity, "err", err)
 		}
 	}

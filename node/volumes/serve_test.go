@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"appliance/nfs/server"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
@@ -332,7 +333,8 @@ func TestPrimaryWithADamagedLogLeavesTheVolumeToACopy(t *testing.T) {
 	}
 }
 
-// A master that is killed is back before anybody takes it for lost. Apps must not wait until it has replayed a long log.
+// A master that is killed is back before anybody takes it for lost. Apps must not wait until it has replayed a long log. But a copy
+// that is closed has had a restart, too, and may have lost records that the primary has.
 func TestPrimaryThatReplaysItsLogLeavesTheVolumeToACopy(t *testing.T) {
 	t.Parallel()
 	c := commandtest.New()
@@ -345,7 +347,8 @@ func TestPrimaryThatReplaysItsLogLeavesTheVolumeToACopy(t *testing.T) {
 	w.(*worker).mu.Lock()
 	unlock := sync.OnceFunc(w.(*worker).mu.Unlock)
 	defer unlock()
-	if err := m.server.Yield("data@1", false); err != nil {
+	other := all["mm2"].server // closes its copy by serving it for a moment
+	if err := errors.Join(m.server.Yield("data@1", false), other.Lead("data@1", server.Term{Handed: true}), other.Yield("data@1", false)); err != nil {
 		t.Fatal(err)
 	}
 	_, end := hangAt(t, filepath.Join(m.dir, "data@1", "store", "data", "02", "2"))
@@ -353,7 +356,11 @@ func TestPrimaryThatReplaysItsLogLeavesTheVolumeToACopy(t *testing.T) {
 	defer started.Wait()
 	defer end()
 	started.Go(func() { m.adopt(t.Context(), c.Store.Snapshot()) })
-	eventually(t, "the copy serves it", func() bool { return all["mm2"].server.Serves("data@1") })
+	if time.Sleep(replayTime * 3 / 2); volume().Primary != m.Node.ID {
+		t.Fatal("a copy that was closed has got the volume")
+	}
+	other.Replay("data@1")
+	eventually(t, "the open copy serves it", func() bool { return other.Serves("data@1") })
 	end()
 	started.Wait()
 	if m.server.Serves("data@1") {
