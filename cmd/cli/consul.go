@@ -35,7 +35,7 @@ func (c *Client) consul(ctx context.Context, method, path string, body io.Reader
 	case resp.StatusCode == http.StatusNotFound:
 		return nil, model.Errorf(model.CodeNotFound, "there is no such key")
 	case bytes.HasPrefix(raw, []byte("No cluster leader")):
-		return nil, model.Errorf(model.CodeUnavailable, "the cluster cannot accept changes now").Because("it has no leader").
+		return nil, model.Errorf(model.CodeUnavailable, "the cluster cannot accept changes now").Because("it has no leader; if that was lost just now, this one may have been made").
 			Try("a majority of the masters must be alive and reach each other; see appliance nodes")
 	case resp.StatusCode >= 300:
 		return nil, model.Errorf(model.CodeInternal, "the node answered %s", resp.Status).Because("%s", bytes.TrimSpace(raw))

@@ -153,6 +153,9 @@ func inSteps(w http.ResponseWriter, r *http.Request, fn func(ctx context.Context
 	result, err := fn(ctx, func(text string) { out.send(Step{Doing: text}) })
 	cancel()
 	alive.Wait()
+	if errors.Is(err, context.Canceled) && r.Context().Err() != nil {
+		err = explained(err)
+	}
 	out.end(result, err)
 }
 
@@ -182,9 +185,7 @@ func (s *stepWriter) end(result any, err error) {
 	if err == nil {
 		last.Result, err = json.Marshal(result)
 	}
-	if errors.Is(err, context.Canceled) {
-		last.Error = explained(err)
-	} else if err != nil && !errors.As(err, &last.Error) {
+	if err != nil && !errors.As(err, &last.Error) {
 		last.Error = model.Errorf(model.CodeInternal, "%v", err)
 	}
 	s.send(last)
