@@ -72,24 +72,13 @@ func (r *Reader) Logs(ctx context.Context, t *model.Task, stream string, follow 
 func (r *Reader) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	q := req.URL.Query()
 	tail, _ := strconv.Atoi(q.Get("tail"))
-	out := &begun{to: wire.Flushing(w)}
+	out := &wire.WatchedWriter{Writer: wire.Flushing(w)}
 	err := r.copy(req.Context(), q.Get("task"), q.Get("stream"), runtime.LogOptions{Follow: q.Has("follow"), Tail: tail}, out)
-	if err != nil && out.yes {
+	if err != nil && out.Used.Load() {
 		w.Header().Set(http.TrailerPrefix+failureTrailer, err.Error())
 	} else if err != nil {
 		http.Error(w, err.Error(), http.StatusNotFound)
 	}
-}
-
-// begun notes whether it was written to.
-type begun struct {
-	to  io.Writer
-	yes bool
-}
-
-func (b *begun) Write(p []byte) (int, error) {
-	b.yes = true
-	return b.to.Write(p)
 }
 
 // copy copies the output of a task of this node. The arguments may come from another

@@ -14,7 +14,6 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -37,7 +36,7 @@ const PathBackup = "/rpc/volume"
 // and if it stalls while this master is cut off.
 func (v *Service) Backup(ctx context.Context, vol *model.Volume, w io.Writer) error {
 	ctx, cancel := context.WithCancelCause(ctx)
-	out := &watchedWriter{Writer: w}
+	out := &wire.WatchedWriter{Writer: w}
 	var watching sync.WaitGroup
 	watching.Go(func() { cancel(v.awaitDeparture(ctx, vol)) })
 	watching.Go(func() { cancel(v.awaitCutOff(ctx, out)) })
@@ -70,12 +69,12 @@ const cutOffSyncs = 3
 
 // awaitCutOff returns when a copy gets no data and this master reaches no leader, or when ctx has ended. Such a master
 // learns of no departure, and the end of the copy waits for writes that no other master confirms.
-func (v *Service) awaitCutOff(ctx context.Context, out *watchedWriter) error {
+func (v *Service) awaitCutOff(ctx context.Context, out *wire.WatchedWriter) error {
 	for failed := 0; failed < cutOffSyncs; {
 		if err := sleep.For(ctx, watchEvery); err != nil {
 			return err
 		}
-		if failed++; out.used.Swap(false) || v.sync(ctx) {
+		if failed++; out.Used.Swap(false) || v.sync(ctx) {
 			failed = 0
 		}
 	}
@@ -125,24 +124,14 @@ const maxReason = 2 << 10
 
 // ServeBackup sends a volume of this master to another one. An error after the first byte truncates the answer.
 func (v *Service) ServeBackup(w http.ResponseWriter, r *http.Request) {
-	out := &watchedWriter{Writer: w}
+	out := &wire.WatchedWriter{Writer: w}
 	if err := v.pack(r.Context(), r.URL.Query().Get("id"), out); err != nil {
 		v.Log.Warn("cannot copy a volume for a backup", "err", err)
-		if out.used.Load() {
+		if out.Used.Load() {
 			panic(http.ErrAbortHandler) // the receiver must not take it for complete
 		}
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 	}
-}
-
-type watchedWriter struct {
-	io.Writer
-	used atomic.Bool
-}
-
-func (w *watchedWriter) Write(p []byte) (int, error) {
-	w.used.Store(true)
-	return w.Writer.Write(p)
 }
 
 // openTime limits how long a request waits until a volume is served that was just created or moved here.

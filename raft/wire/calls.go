@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"sync/atomic"
 
 	"appliance/raft/model"
 )
@@ -128,4 +129,16 @@ func (f flushing) Write(p []byte) (int, error) {
 		err = f.rc.Flush()
 	}
 	return n, err
+}
+
+// WatchedWriter notes whether it was written to: after that, an answer cannot become an error any more.
+type WatchedWriter struct {
+	io.Writer
+	Used atomic.Bool // set before each write; others may read or reset it at any time
+}
+
+// Write implements io.Writer.
+func (w *WatchedWriter) Write(p []byte) (int, error) {
+	w.Used.Store(true)
+	return w.Writer.Write(p)
 }
