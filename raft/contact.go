@@ -15,13 +15,16 @@ import (
 const (
 	// normalGap is the longest interval between two heartbeats when all is well.
 	normalGap = 150 * time.Millisecond
-	// gapMemory is how long a gap counts. The contact timeout is gapFactor times the second longest of these gaps: one
-	// gap alone means nothing, since a cable was pulled or a machine stood still.
+	// gapMemory is how long a gap counts. The contact timeout is up to gapFactor times the second longest of these gaps:
+	// one gap alone means nothing, since a cable was pulled or a machine stood still.
 	gapMemory = 30 * time.Second
 	gapFactor = 3
 	gapsKept  = 8
-	// overlapMemory is how long a vote counts that overlaps the longest gap. A node that is cut off asks for votes again and
-	// again, and gets all answers when it is back. Overload begins like that, too, but has caused more gaps by then.
+	// gapWeight is how much each gap after the first can add to the timeout. An overload causes many gaps. A few long ones
+	// are outages, which must not delay the end of the next one much.
+	gapWeight = 2500 * time.Millisecond
+	// overlapMemory is how long a gap counts that overlaps a longer one, if either is a vote. A node that is cut off asks for votes
+	// again and again, and gets all answers when it is back. Overload begins like that, too, but has caused more gaps by then.
 	overlapMemory = 2 * time.Second
 	// maxContactTimeout bounds the contact timeout.
 	maxContactTimeout = 10 * time.Second
@@ -55,6 +58,11 @@ type gap struct {
 }
 
 func (g gap) began() time.Time { return g.end.Add(-g.took) }
+
+// repeats reports whether two gaps may have one cause.
+func (g gap) repeats(o gap) bool {
+	return (g.vote || o.vote) && g.began().Before(o.end) && o.began().Before(g.end)
+}
 
 // next returns how long to wait before the next call of observe: until the present silence would be a gap, at a time at
 // which other timers fire, too, and then contactCheck. Usually a heartbeat comes before that.
@@ -95,14 +103,12 @@ func (c *contact) observe(now, last time.Time, term uint64, leads bool) {
 
 // forget removes the gaps that count no longer. It is called under the lock.
 func (c *contact) forget(now time.Time) {
-	if len(c.gaps) == 0 {
-		return
+	for i := len(c.gaps) - 1; i >= 0; i-- {
+		g := c.gaps[i]
+		if age := now.Sub(g.end); age > gapMemory || age > overlapMemory && slices.ContainsFunc(c.gaps[:i], g.repeats) {
+			c.gaps = slices.Delete(c.gaps, i, i+1)
+		}
 	}
-	longest := c.gaps[0]
-	c.gaps = slices.DeleteFunc(c.gaps, func(g gap) bool {
-		overlaps := g.vote && g != longest && g.began().Before(longest.end) && longest.began().Before(g.end)
-		return now.Sub(g.end) > gapMemory || overlaps && now.Sub(g.end) > overlapMemory
-	})
 }
 
 // addGap keeps the longest gaps. It is called under the lock. When a link works again, several messages end the same
@@ -136,19 +142,13 @@ func (c *contact) addVote(began time.Time) {
 	c.addGap(gap{duration{now, now.Sub(began)}, true})
 }
 
-// delay is how late heartbeats and votes are now, 0 if they are in time.
-func (c *contact) delay() time.Duration { return c.secondLongest(true) }
-
-// heartbeatDelay is delay without votes: how late messages are that wait for no disk.
-func (c *contact) heartbeatDelay() time.Duration { return c.secondLongest(false) }
-
-// secondLongest returns the second longest gap, 0 if there is only one.
-func (c *contact) secondLongest(votes bool) time.Duration {
+// heartbeatDelay is how late messages are that wait for no disk: their second longest gap, 0 if there is only one.
+func (c *contact) heartbeatDelay() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	seen := 0
 	for _, g := range c.gaps {
-		if votes || !g.vote {
+		if !g.vote {
 			seen++
 		}
 		if seen == 2 {
@@ -160,7 +160,13 @@ func (c *contact) secondLongest(votes bool) time.Duration {
 
 // timeout is how long this node may be without contact now.
 func (c *contact) timeout() time.Duration {
-	return min(max(contactTimeout, gapFactor*c.delay()), maxContactTimeout)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	timeout := contactTimeout
+	for longer, g := range c.gaps {
+		timeout = max(timeout, min(gapFactor*g.took, time.Duration(longer)*gapWeight))
+	}
+	return min(timeout, maxContactTimeout)
 }
 
 // endTerm notes that the leader of a term has ended. Its messages are not late, so the timeout is the usual one until there

@@ -1,6 +1,7 @@
 package raft
 
 import (
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +13,7 @@ func TestContactTimeoutFollowsRecentGaps(t *testing.T) {
 		after time.Duration // since the one before
 		term  uint64
 	}
+	gaps := func(n int) []message { return slices.Repeat([]message{{4000 * ms, 1}}, n) }
 	for name, c := range map[string]struct {
 		messages []message
 		check    time.Duration // how often this process gets to run
@@ -23,7 +25,9 @@ func TestContactTimeoutFollowsRecentGaps(t *testing.T) {
 		"a short silence":                         {[]message{{100 * ms, 1}}, contactCheck, 400 * ms, contactTimeout, false},
 		"one gap changes nothing":                 {[]message{{100 * ms, 1}, {3000 * ms, 1}}, contactCheck, contactTimeout + contactCheck, contactTimeout, true},
 		"two gaps raise the timeout":              {[]message{{100 * ms, 1}, {400 * ms, 1}, {3000 * ms, 1}}, contactCheck, 1000 * ms, 1200 * ms, false},
-		"the timeout is bounded":                  {[]message{{100 * ms, 1}, {8000 * ms, 1}, {8000 * ms, 1}}, contactCheck, maxContactTimeout + contactCheck, maxContactTimeout, true},
+		"the timeout is bounded":                  {gaps(7), contactCheck, maxContactTimeout + contactCheck, maxContactTimeout, true},
+		"two outages":                             {gaps(2), contactCheck, 2600 * ms, gapWeight, true},
+		"three outages":                           {gaps(3), contactCheck, 2600 * ms, 2 * gapWeight, false},
 		"a new leader comes late, not heartbeats": {[]message{{100 * ms, 1}, {900 * ms, 2}, {900 * ms, 3}}, contactCheck, contactTimeout + contactCheck, contactTimeout, true},
 		"gaps are forgotten":                      {[]message{{100 * ms, 1}, {900 * ms, 1}, {900 * ms, 1}, {gapMemory, 2}, {gapMemory, 3}}, contactCheck, 100 * ms, contactTimeout, false},
 		"this process does not run":               {[]message{{100 * ms, 1}}, time.Second, 5 * time.Second, contactTimeout, false},
@@ -117,10 +121,11 @@ func TestLossOfTheOwnLinkIsNoGap(t *testing.T) {
 	if got := c.timeout(); got != contactTimeout {
 		t.Errorf("the timeout is %v after losses of the link, want %v", got, contactTimeout)
 	}
-	outage(time.Second)
-	outage(time.Second)
-	if got := c.timeout(); got != gapFactor*time.Second {
-		t.Errorf("the timeout is %v after late messages, want %v", got, gapFactor*time.Second)
+	const late = 800 * time.Millisecond
+	outage(late)
+	outage(late)
+	if got := c.timeout(); got != gapFactor*late {
+		t.Errorf("the timeout is %v after late messages, want %v", got, gapFactor*late)
 	}
 }
 
@@ -129,14 +134,28 @@ func TestLateVotesExcuseNoDisk(t *testing.T) {
 	var c contact
 	c.addVote(time.Now().Add(-600 * time.Millisecond))
 	c.addVote(time.Now().Add(-400 * time.Millisecond))
-	if c.delay() < 400*time.Millisecond || c.heartbeatDelay() != 0 {
-		t.Errorf("after two late votes: delay %s, of heartbeats %s", c.delay(), c.heartbeatDelay())
+	if c.timeout() < gapFactor*400*time.Millisecond || c.heartbeatDelay() != 0 {
+		t.Errorf("after two late votes: timeout %s, delay of heartbeats %s", c.timeout(), c.heartbeatDelay())
 	}
 	for _, took := range []time.Duration{300 * time.Millisecond, 500 * time.Millisecond} {
 		c.addGap(gap{duration: duration{time.Now(), took}})
 	}
 	if got := c.heartbeatDelay(); got != 300*time.Millisecond {
 		t.Errorf("after two gaps heartbeats are late by %s", got)
+	}
+}
+
+// A vote request that was sent during an outage may be answered before the next heartbeat comes, or after it.
+func TestVotesDuringAnOutageAreForgotten(t *testing.T) {
+	for _, vote := range []time.Duration{3 * time.Second, 5 * time.Second} {
+		var c contact
+		now := time.Unix(1000, 0)
+		c.addGap(gap{duration: duration{now, 4 * time.Second}})
+		c.addGap(gap{duration: duration{now, vote}, vote: true})
+		c.forget(now.Add(overlapMemory + contactCheck))
+		if got := c.timeout(); got != contactTimeout {
+			t.Errorf("the timeout is %v after a vote of %v, want %v", got, vote, contactTimeout)
+		}
 	}
 }
 
@@ -151,7 +170,7 @@ func TestAnswersAfterTheElectionAreNoGaps(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if late := trans.contact.delay() > 0; late == decided {
+			if late := trans.contact.timeout() > contactTimeout; late == decided {
 				t.Errorf("with a leader %v, messages count as late: %v", decided, late)
 			}
 		})

@@ -2,6 +2,7 @@ package raft
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -51,7 +52,7 @@ func Strain(n *Node, late time.Duration) {
 	n.contact.mu.Lock()
 	defer n.contact.mu.Unlock()
 	g := gap{duration{time.Now(), late}, true}
-	n.contact.gaps = []gap{g, g}
+	n.contact.gaps = slices.Repeat([]gap{g}, gapsKept)
 }
 
 // Defers reports whether a node lets others stand for election first.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
@@ -14,6 +15,9 @@ import (
 	"appliance/raft/sleep"
 )
 
+// oneElection is how long it takes to replace a silent leader, at most.
+const oneElection = 900 * time.Millisecond
+
 // A leader that becomes unreachable is replaced within one election: the others do not split the vote, and the first
 // candidate has all log entries.
 func TestSilentLeaderIsReplacedInTurn(t *testing.T) {
@@ -22,7 +26,7 @@ func TestSilentLeaderIsReplacedInTurn(t *testing.T) {
 		for _, behind := range []int{-1, 0, 1} { // the follower without the last entry; -1: none
 			t.Run(fmt.Sprintf("%d/%d", seed, behind), func(t *testing.T) {
 				t.Parallel()
-				withSettledCluster(t, seed+1, 30*time.Second, func(ctx context.Context, c *cluster) { isolateLeader(ctx, t, c, behind) })
+				withSettledCluster(t, seed+1, 30*time.Second, func(ctx context.Context, c *cluster) { isolateLeader(ctx, t, c, behind, oneElection) })
 			})
 		}
 	}
@@ -41,11 +45,55 @@ func TestPartitionDoesNotDelayTheNextElection(t *testing.T) {
 				t.Parallel()
 				withSettledCluster(t, 1, 30*time.Second, func(ctx context.Context, c *cluster) {
 					cutOff(ctx, c, choose(c), lasts)
-					isolateLeader(ctx, t, c, -1)
+					isolateLeader(ctx, t, c, -1, oneElection)
 				})
 			})
 		}
 	}
+}
+
+// Masters are paused or cut off for seconds, one after the other, and work in between. Each outage is a gap to some of
+// them, but adds only so much to their timeout: after four, the next leader is still replaced in less than 10 s.
+func TestOutagesAreNoOverload(t *testing.T) {
+	needs.Time(t, "simulates a cluster")
+	for seed := range uint64(16) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			withSettledCluster(t, seed+1, 90*time.Second, func(ctx context.Context, c *cluster) {
+				r := rand.New(rand.NewPCG(seed, 0))
+				limit := 2 * oneElection // the second candidate may win
+				for n := range 2 + seed%3 {
+					limit += time.Duration(min(n, 1)) * 2500 * time.Millisecond
+					outage(ctx, c, r)
+					sleep.For(ctx, between(r, 2*time.Second, 4*time.Second))
+				}
+				isolateLeader(ctx, t, c, -1, limit)
+			})
+		})
+	}
+}
+
+// outage pauses a master or cuts it off. Its links work again one by one, as when TCP waits to retransmit.
+func outage(ctx context.Context, c *cluster, r *rand.Rand) {
+	m, lasts := c.masters()[r.IntN(masters)], between(r, 2*time.Second, 5*time.Second)
+	if r.IntN(3) == 0 {
+		c.pause(m, true)
+		sleep.For(ctx, lasts)
+		c.pause(m, false)
+		return
+	}
+	c.isolate(m, true, true, true)
+	sleep.For(ctx, lasts)
+	for _, other := range c.otherMasters(m) {
+		c.net.Cut(m.name, other.name, false)
+		c.net.Cut(other.name, m.name, false)
+		sleep.For(ctx, between(r, 0, 600*time.Millisecond))
+	}
+	c.isolate(m, true, true, false)
+}
+
+func between(r *rand.Rand, least, most time.Duration) time.Duration {
+	return least + time.Duration(r.Int64N(int64(most-least)))
 }
 
 // cutOff isolates masters for a while. A leader reaches them last, as when TCP waits to retransmit.
@@ -93,8 +141,7 @@ func (c *cluster) otherMasters(one *machine) []*machine {
 	return slices.DeleteFunc(slices.Clone(c.masters()), func(m *machine) bool { return m == one })
 }
 
-func isolateLeader(ctx context.Context, t *testing.T, c *cluster, behind int) {
-	const limit = 900 * time.Millisecond
+func isolateLeader(ctx context.Context, t *testing.T, c *cluster, behind int, limit time.Duration) {
 	old := c.leader()
 	others := c.otherMasters(old)
 	if behind >= 0 {
