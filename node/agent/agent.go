@@ -34,6 +34,7 @@ import (
 type Volumes interface {
 	// Mount makes the volume available and returns its directory on the
 	// host. It is idempotent. A volume stays mounted while any task uses it.
+	// With an identity instead of a name, no other volume of that name is mounted.
 	Mount(ctx context.Context, name string) (dir string, err error)
 	// MountLost reports whether the mount that the container of a process has of a volume has ended for good.
 	MountLost(name string, pid int) bool
@@ -306,6 +307,17 @@ func specOf(snap *state.Snapshot, t *model.Task, registry string) *model.AppSpec
 		spec.Image = pinned(spec.Image, rel.Digest, registry)
 	}
 	return &spec
+}
+
+// localVolumes returns the identities of the local volumes of spec, by name.
+func localVolumes(snap *state.Snapshot, spec *model.AppSpec) map[string]string {
+	ids := map[string]string{}
+	for _, m := range spec.Volumes {
+		if vol := state.Volumes.Get(snap, m.Name); vol != nil && vol.Local {
+			ids[m.Name] = vol.Identity()
+		}
+	}
+	return ids
 }
 
 // removeUnknown removes containers and files of tasks without a worker: left by

@@ -16,6 +16,9 @@ type checkpoint struct {
 	Task   model.Task       `json:"task"`
 	Spec   model.AppSpec    `json:"spec"`
 	Status model.TaskStatus `json:"status"`
+	// Local has the identities of the task's local volumes, by name. After a restart the state may be older than the task, and
+	// have a removed volume of the same name.
+	Local map[string]string `json:"local,omitempty"`
 }
 
 var bucket = []byte("tasks")

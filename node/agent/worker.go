@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,11 +24,12 @@ import (
 // worker is responsible for one task on this node. No one else creates, watches
 // or removes the task's container or writes its status.
 type worker struct {
-	a    *Agent
-	task model.Task
-	spec model.AppSpec
-	eng  engine
-	log  *slog.Logger
+	a     *Agent
+	task  model.Task
+	spec  model.AppSpec
+	local map[string]string // see checkpoint
+	eng   engine
+	log   *slog.Logger
 
 	saving chan struct{} // a semaphore, held while the status changes and is written to disk
 	status model.TaskStatus
@@ -62,13 +64,15 @@ func newWorker(a *Agent, t model.Task, spec model.AppSpec, cp *checkpoint) *work
 	w := &worker{a: a, task: t, spec: spec, status: t.Status, stopped: make(chan struct{}), saving: make(chan struct{}, 1),
 		log: a.cfg.Log.With("task", t.ID)}
 	if cp != nil {
-		w.status = cp.Status
+		w.status, w.local = cp.Status, cp.Local
+	} else {
+		w.local = localVolumes(a.cfg.Store.Snapshot(), &spec)
 	}
 	w.status.Task, w.status.Node = t.ID, a.cfg.Node
 	if t.Foreign != nil && t.Foreign.Image == "" {
 		w.eng = newProcess(a.cfg, t, spec)
 	} else {
-		w.eng = &container{cfg: a.cfg, task: t, spec: spec, answered: map[string]uint64{}}
+		w.eng = &container{cfg: a.cfg, task: t, spec: spec, local: w.local, answered: map[string]uint64{}}
 	}
 	return w
 }
@@ -460,7 +464,7 @@ func (w *worker) setIf(change func(*model.TaskStatus) bool) {
 		w.log.Info("task", "state", st.State, "why", st.Message)
 	}
 	w.status = st
-	if err := w.a.checks.save(checkpoint{Task: w.task, Spec: w.spec, Status: st}); err != nil {
+	if err := w.a.checks.save(checkpoint{Task: w.task, Spec: w.spec, Status: st, Local: w.local}); err != nil {
 		w.log.Error("cannot save the task's checkpoint; a restart of the node may lose the task", "err", err)
 	}
 	w.a.report.add(st)
@@ -472,6 +476,7 @@ type container struct {
 	task model.Task
 	spec model.AppSpec
 
+	local    map[string]string // see checkpoint
 	answered map[string]uint64 // see Config.EndIdle
 }
 
@@ -552,7 +557,7 @@ func (c *container) mounts(ctx context.Context) ([]mount, error) {
 		case m.NFS != "":
 			dir, err = c.cfg.Volumes.MountNFS(ctx, m.NFS)
 		default:
-			dir, err = c.cfg.Volumes.Mount(ctx, m.Name)
+			dir, err = c.cfg.Volumes.Mount(ctx, cmp.Or(c.local[m.Name], m.Name))
 		}
 		if err != nil {
 			return nil, err

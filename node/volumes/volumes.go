@@ -157,9 +157,14 @@ func identified(snap *state.Snapshot, identity string) *model.Volume {
 }
 
 // Mount implements agent.Volumes.
-func (v *Service) Mount(ctx context.Context, name string) (string, error) {
+func (v *Service) Mount(ctx context.Context, wanted string) (string, error) {
+	name := model.VolumeName(wanted)
+	find := identified
+	if wanted == name {
+		find = state.Volumes.Get
+	}
 	// A master that has just started has an old state, or none. It would create a local volume again that was removed.
-	if vol := state.Volumes.Get(v.Store.Snapshot(), name); vol == nil || vol.Local && !v.current.Load() && !v.had(vol.Identity()) {
+	if vol := find(v.Store.Snapshot(), wanted); vol == nil || vol.Local && !v.current.Load() && !v.had(vol.Identity()) {
 		wait, cancel := context.WithTimeout(ctx, syncTimeout)
 		defer cancel()
 		if err := v.Sync(wait); err != nil {
@@ -167,7 +172,7 @@ func (v *Service) Mount(ctx context.Context, name string) (string, error) {
 		}
 	}
 	snap := v.Store.Snapshot()
-	vol := state.Volumes.Get(snap, name)
+	vol := find(snap, wanted)
 	if vol == nil {
 		return "", model.Errorf(model.CodeUnavailable, "volume %s does not exist", name).Because("it was removed").
 			Try("deploy the app again: that creates a new, empty volume")
