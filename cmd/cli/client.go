@@ -201,7 +201,7 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader) (*
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return nil, c.unreachable(err)
+		return nil, noAnswer{c.unreachable(err)}
 	}
 	if asOf := resp.Header.Get(api.StaleHeader); asOf != "" && c.stale != nil {
 		c.warned.Do(func() { c.stale(asOf) })
@@ -211,7 +211,10 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader) (*
 	}
 	defer resp.Body.Close()
 	var f api.Failure
-	raw, _ := io.ReadAll(io.LimitReader(resp.Body, 64<<10))
+	raw, err := io.ReadAll(io.LimitReader(resp.Body, 64<<10))
+	if err != nil {
+		return nil, noAnswer{c.unreachable(err)}
+	}
 	if json.Unmarshal(raw, &f) != nil || f.Error == nil {
 		code := model.CodeInternal
 		if resp.StatusCode == http.StatusNotFound { // an older version
@@ -221,6 +224,11 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader) (*
 	}
 	return nil, f.Error
 }
+
+// noAnswer is the error of a request for which the node has sent neither a success nor a whole refusal.
+type noAnswer struct{ error }
+
+func (e noAnswer) Unwrap() error { return e.error }
 
 func (c *Client) unreachable(err error) error {
 	last := c.failed() // read once: a node that starts removes it

@@ -272,3 +272,41 @@ func TestUploadWaitsForItsAnswer(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A node that hangs or crashes has not agreed. Only one that does not run at all is not asked.
+func TestLeaveNeedsAnAnswerOfARunningNode(t *testing.T) {
+	for name, c := range map[string]struct {
+		node   func(w http.ResponseWriter, ln net.Listener)
+		leaves bool
+	}{
+		"no answer": {node: func(http.ResponseWriter, net.Listener) { panic(http.ErrAbortHandler) }},
+		"crash":     {node: func(_ http.ResponseWriter, ln net.Listener) { ln.Close(); panic(http.ErrAbortHandler) }},
+		"half a refusal": {node: func(w http.ResponseWriter, _ net.Listener) {
+			w.WriteHeader(http.StatusForbidden)
+			_, _ = io.WriteString(wire.Flushing(w), `{"error": {`)
+			panic(http.ErrAbortHandler)
+		}},
+		"no masters": {leaves: true, node: func(w http.ResponseWriter, _ net.Listener) {
+			w.WriteHeader(http.StatusServiceUnavailable)
+			_ = json.NewEncoder(w).Encode(api.Failure{Error: model.Errorf(model.CodeUnavailable, "no leader")})
+		}},
+		"stopped": {leaves: true},
+	} {
+		for _, anyway := range []bool{false, true} {
+			socket := filepath.Join(t.TempDir(), "s")
+			if c.node != nil {
+				ln, err := net.Listen("unix", socket)
+				if err != nil {
+					t.Fatal(err)
+				}
+				srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { c.node(w, ln) })}
+				go srv.Serve(ln)
+				defer srv.Close()
+			}
+			err := (&app{errOut: io.Discard}).announceLeave(t.Context(), "unix://"+socket, api.LeaveRequest{LoseVolumes: anyway})
+			if (err == nil) != (c.leaves || anyway) {
+				t.Errorf("%s, lose-volumes %v: %v", name, anyway, err)
+			}
+		}
+	}
+}

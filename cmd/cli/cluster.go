@@ -7,12 +7,15 @@ import (
 	"fmt"
 	"math"
 	"net"
+	"net/http/httptrace"
 	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"appliance/cmd/cli/ui"
@@ -336,8 +339,14 @@ func (a *app) leaveCmd() *cobra.Command {
 
 // announceLeave moves the instances of this node elsewhere, and reports to the cluster
 // that it leaves. If the cluster cannot be reached, it detects the loss later. It returns
-// an error if ctx has ended, or the cluster needs this node's data.
+// an error if ctx has ended, the cluster needs this node's data, or the node runs and does not say whether it does.
 func (a *app) announceLeave(ctx context.Context, server string, req api.LeaveRequest) error {
+	var ran atomic.Bool
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{ConnectDone: func(_, _ string, err error) {
+		if !errors.Is(err, os.ErrNotExist) && !errors.Is(err, syscall.ECONNREFUSED) {
+			ran.Store(true)
+		}
+	}})
 	c, err := NewClient(server, "")
 	if err == nil {
 		moved := moveInstances(ctx, c, req)
@@ -357,13 +366,17 @@ func (a *app) announceLeave(ctx context.Context, server string, req api.LeaveReq
 	if keepsNode(err) {
 		return err
 	}
+	if errors.As(err, new(noAnswer)) && ran.Load() && !req.LoseVolumes {
+		return model.Errorf(model.CodeUnavailable, "the data of this machine was not deleted").Because("its node has stopped or hung before it said whether the cluster needs it").
+			Try("repeat this command when the node runs, since nothing is checked without it: appliance status; to leave anyway: appliance leave --accept-risk=%s", api.RiskLoseVolumes)
+	}
 	if err != nil {
 		fmt.Fprintln(a.errOut, "note: the cluster could not be told; unless it was before, it will detect later that this node is gone:", err)
 	}
 	return nil
 }
 
-// keepsNode reports whether err is a refusal that keeps a machine from leaving; no other error does.
+// keepsNode reports whether err is a refusal that keeps a machine from leaving; no other answer does.
 func keepsNode(err error) bool {
 	return err != nil && strings.Contains(err.Error(), api.RiskLoseVolumes)
 }
