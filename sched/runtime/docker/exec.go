@@ -2,6 +2,7 @@ package docker
 
 import (
 	"context"
+	"errors"
 	"io"
 	"time"
 
@@ -12,6 +13,12 @@ import (
 	"appliance/raft/sleep"
 	"appliance/sched/runtime"
 )
+
+// detachKeys replace Ctrl-P Ctrl-Q, since the engine cannot do without any. It holds the first one back until the next key.
+const detachKeys = "ctrl-^,ctrl-@,ctrl-_,ctrl-],ctrl-@,ctrl-^"
+
+// exitTime is how long after the end of its output the engine may still call a command running.
+const exitTime = 2 * time.Second
 
 // Exec runs one more process.
 func (r *Runtime) Exec(ctx context.Context, id string, spec runtime.ExecSpec) (int, error) {
@@ -24,7 +31,7 @@ func (r *Runtime) Exec(ctx context.Context, id string, spec runtime.ExecSpec) (i
 		return 0, runtime.Fail(runtime.ErrNotRunning, nil, "exec in container %s", id)
 	}
 	created, err := r.api.ContainerExecCreate(ctx, id, container.ExecOptions{Cmd: spec.Args, Env: spec.Env, WorkingDir: spec.WorkDir,
-		User: spec.User, Tty: spec.TTY, AttachStdin: spec.Stdin != nil, AttachStdout: true, AttachStderr: true})
+		User: spec.User, Tty: spec.TTY, AttachStdin: spec.Stdin != nil, AttachStdout: true, AttachStderr: true, DetachKeys: detachKeys})
 	if err != nil {
 		if errdefs.IsConflict(err) {
 			return 0, runtime.Fail(runtime.ErrNotRunning, nil, "exec in container %s", id)
@@ -43,8 +50,19 @@ func (r *Runtime) Exec(ctx context.Context, id string, spec runtime.ExecSpec) (i
 		return 0, wrap(err, "exec in container %s", id)
 	}
 	end, err := r.api.ContainerExecInspect(ctx, created.ID)
+	for began := time.Now(); err == nil && end.Running && time.Since(began) < exitTime; { // it has no exit code yet, which reads as 0
+		if err = sleep.For(ctx, 10*time.Millisecond); err == nil {
+			end, err = r.api.ContainerExecInspect(ctx, created.ID)
+		}
+	}
+	if err != nil || end.Running {
+		r.killExec(created.ID)
+	}
 	if err != nil {
 		return 0, wrap(err, "exec in container %s", id)
+	}
+	if end.Running {
+		return 0, runtime.Fail(runtime.ErrUnavailable, errors.New("the engine closed the connection before the command had ended"), "exec in container %s", id)
 	}
 	return end.ExitCode, nil
 }

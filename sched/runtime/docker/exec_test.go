@@ -2,6 +2,7 @@ package docker
 
 import (
 	"encoding/json"
+	"errors"
 	"net"
 	"net/http"
 	"os/exec"
@@ -10,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/docker/docker/client"
+
+	"appliance/sched/runtime"
 )
 
 // The engine knows the pid only some time after the process has begun, and calls it running somewhat earlier.
@@ -36,6 +39,43 @@ func TestExecIsKilledWhileTheEngineStartsIt(t *testing.T) {
 	}
 	defer api.Close()
 	(&Runtime{api: api}).killExec("e")
+	if process.Wait() == nil {
+		t.Error("it was not killed")
+	}
+}
+
+// The engine ends the stream if it takes some input for detach keys. It has no exit code then, which its client reads as 0.
+func TestExecWhoseStreamEndsEarlyHasNoExitCode(t *testing.T) {
+	process := exec.Command("sleep", "10")
+	if err := process.Start(); err != nil {
+		t.Fatal(err)
+	}
+	sock := filepath.Join(t.TempDir(), "s")
+	ln, err := net.Listen("unix", sock)
+	if err != nil {
+		t.Fatal(err)
+	}
+	engine := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if filepath.Base(r.URL.Path) == "start" {
+			conn, _, _ := http.NewResponseController(w).Hijack()
+			_, _ = conn.Write([]byte("HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n"))
+			_ = conn.(*net.UnixConn).CloseWrite()
+			t.Cleanup(func() { conn.Close() })
+			return
+		}
+		_ = json.NewEncoder(w).Encode(map[string]any{"Id": "e", "Running": true, "ExitCode": nil, "Pid": process.Process.Pid, // of the command
+			"Name": "/c", "State": map[string]any{"Status": "running", "Running": true}, "Config": map[string]any{"Labels": map[string]string{labelSpec: "{}"}}}) // of its container
+	})}
+	go engine.Serve(ln)
+	defer engine.Close()
+	api, err := client.NewClientWithOpts(client.WithHost("unix://" + sock))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer api.Close()
+	if code, err := (&Runtime{api: api}).Exec(t.Context(), "c", runtime.ExecSpec{Args: []string{"sh"}, TTY: true}); !errors.Is(err, runtime.ErrUnavailable) {
+		t.Errorf("code %d, %v", code, err)
+	}
 	if process.Wait() == nil {
 		t.Error("it was not killed")
 	}

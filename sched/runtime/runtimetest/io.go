@@ -24,6 +24,7 @@ var ioTests = map[string]func(*testing.T, *suite){
 	"LogsFollow":       testLogsFollow,
 	"LogsTail":         testLogsTail,
 	"Exec":             testExec,
+	"ExecDetachKeys":   testExecDetachKeys,
 	"ExecStdin":        testExecStdin,
 	"ExecLeavesChild":  testExecLeavesChild,
 	"ExecNotRunning":   testExecNotRunning,
@@ -118,6 +119,20 @@ func testExecStdin(t *testing.T, s *suite) {
 	code, err := s.rt.Exec(ctx(t), id, runtime.ExecSpec{Args: []string{"/app", "cat"}, Stdin: strings.NewReader(in), Stdout: &out})
 	if err != nil || code != 0 || out.String() != in {
 		t.Errorf("code %d, %v, %d of %d bytes came back", code, err, out.Len(), len(in))
+	}
+}
+
+// With Ctrl-P and Ctrl-Q the clients of Docker leave a terminal. Ours cannot come back to it.
+func testExecDetachKeys(t *testing.T, s *suite) {
+	s.needs(t, s.info.Features.Processes, "terminals")
+	id := s.start(t, s.spec(t, "run"))
+	in, keys := io.Pipe()
+	defer in.Close()
+	go keys.Write([]byte("\x10\x11later\n\x04"))
+	var out bytes.Buffer
+	code, err := s.rt.Exec(ctx(t), id, runtime.ExecSpec{Args: []string{"/app", "cat"}, TTY: true, Stdin: in, Stdout: &out})
+	if err != nil || code != 0 || !strings.Contains(out.String(), "later") {
+		t.Errorf("code %d, %v, output %q", code, err, &out)
 	}
 }
 
