@@ -118,7 +118,9 @@ func (a *app) accessLog(ctx context.Context, c *Client, args []string, f logFlag
 	}
 	if f.tail != 0 {
 		q.Set("tail", fmt.Sprint(max(0, f.tail)))
-		if err := show(); err != nil || !f.follow {
+		if err := show(); f.follow && model.CodeOf(err) == model.CodeUnavailable {
+			a.printError(err) // the other nodes can be followed
+		} else if err != nil {
 			return err
 		}
 	}

@@ -80,3 +80,25 @@ func TestLogsOfAnAppThatWaitsForItsNextAttempt(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// Requests are most interesting while a node is lost.
+func TestAccessLogIsFollowedAlthoughANodeIsMissing(t *testing.T) {
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("follow") {
+			io.WriteString(w, "new\n")
+			return
+		}
+		w.WriteHeader(http.StatusServiceUnavailable)
+		json.NewEncoder(w).Encode(api.Failure{Error: model.Errorf(model.CodeUnavailable, "mm2 is missing")})
+	}))
+	defer srv.Close()
+	var out, errOut bytes.Buffer
+	a := &app{address: srv.URL, out: &out, errOut: &errOut}
+	c, err := a.client()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := a.accessLog(t.Context(), c, nil, logFlags{follow: true, tail: everyLine}); out.String() != "new\n" || !strings.Contains(errOut.String(), "mm2 is missing") {
+		t.Errorf("%v, output %q, errors %q", err, &out, &errOut)
+	}
+}

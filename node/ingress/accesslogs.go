@@ -11,7 +11,9 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -179,6 +181,7 @@ const followAgain = time.Minute
 
 // Read copies the lines of all nodes to w: those that exist in the order of their times, or with
 // follow new ones as they come. App "" means all; tail is the number of lines from the end, 0 all.
+// The error names the nodes that are lost. With follow a line does, and they are followed when they return.
 func (l *AccessLogs) Read(ctx context.Context, app string, tail int, follow bool, w io.Writer) error {
 	q := accessQuery{app, tail, follow}
 	ctx, fail := context.WithCancelCause(ctx)
@@ -186,13 +189,23 @@ func (l *AccessLogs) Read(ctx context.Context, app string, tail int, follow bool
 	defer wg.Wait()
 	defer fail(nil)
 	var sources []*bufio.Reader
+	var lost []string
 	for n := range state.Nodes.All(l.Store.Snapshot()) {
-		if !n.Ingress || n.Status != model.NodeReady || n.ID != l.Self && !l.Alive(n.ID) {
+		if !n.Ingress || n.Status == model.NodeLeft {
+			continue
+		}
+		if !q.follow && l.lost(n.ID) {
+			lost = append(lost, n.Name)
 			continue
 		}
 		r, feed := io.Pipe()
 		defer r.Close()
 		wg.Go(func() {
+			if q.follow && l.lost(n.ID) {
+				fmt.Fprintf(feed, `{"time":%q,"node":%q,"missing":"the node does not answer"}`+"\n", time.Now().UTC().Format(time.RFC3339Nano), n.Name)
+				for l.lost(n.ID) && sleep.For(ctx, time.Second) == nil {
+				}
+			}
 			_, err := l.from(ctx, n, q, &lineWriter{w: feed}) // whole lines only
 			for last := time.Now(); q.follow && time.Since(last) < followAgain && sleep.For(ctx, time.Second) == nil; {
 				var answered bool
@@ -215,7 +228,23 @@ func (l *AccessLogs) Read(ctx context.Context, app string, tail int, follow bool
 		return context.Cause(ctx)
 	}
 	out := &lineWriter{w: w, tail: q.tail}
-	return errors.Join(sorted(sources, out), out.flush())
+	err := errors.Join(sorted(sources, out), out.flush())
+	if len(lost) == 0 {
+		return err
+	}
+	slices.Sort(lost)
+	missing := model.Errorf(model.CodeUnavailable, "the access log of %s is missing", strings.Join(lost, ", ")).
+		Because("there is no answer from there").Try("see what is wrong: appliance doctor")
+	if err != nil { // clients get one error only
+		missing.Why += "; also, " + err.Error()
+	}
+	return missing
+}
+
+// lost reports whether another node cannot be asked.
+func (l *AccessLogs) lost(id string) bool {
+	n := state.Nodes.Get(l.Store.Snapshot(), id)
+	return id != l.Self && (n == nil || n.Status != model.NodeReady || !l.Alive(id))
 }
 
 // from copies the lines of one node. answered says that another node has begun to send them.
