@@ -162,7 +162,10 @@ func (l *Layout) add(mediaType string, want ref.Digest, write func(io.Writer) er
 	if err != nil {
 		return registry.Descriptor{}, err
 	}
-	if err := errors.Join(f.Chmod(0o644), os.MkdirAll(filepath.Dir(path), 0o755), os.Rename(f.Name(), path)); err != nil {
+	if err := errors.Join(f.Chmod(0o644), f.Close(), os.MkdirAll(filepath.Dir(path), 0o755)); err != nil { // NFS reports a full disk at Close
+		return registry.Descriptor{}, err
+	}
+	if err := os.Rename(f.Name(), path); err != nil {
 		return registry.Descriptor{}, err
 	}
 	return registry.Descriptor{MediaType: mediaType, Digest: d, Size: size}, nil
