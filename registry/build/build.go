@@ -1,7 +1,7 @@
 // Package build creates container images without a container engine: files on
 // scratch or on a base image, as an OCI layout. The same input always gives the
 // same digest: entries are sorted, times and owners are fixed, and file modes
-// only distinguish executable files.
+// only distinguish executable files, and directories like /tmp.
 package build
 
 import (
@@ -59,7 +59,7 @@ type Copy struct {
 	To      string   // as in a Dockerfile: ends in "/" for a directory
 	UID     int
 	GID     int
-	Mode    int64 // permission bits of files; 0 means 0755 if executable, else 0644
+	Mode    int64 // permission bits of files and new directories; 0 means 0755 if executable, else 0644, but 1777 stays
 }
 
 // Config is the configuration of containers. Empty fields keep the base image's
@@ -97,11 +97,17 @@ func Build(ctx context.Context, spec Spec, out *Layout) (registry.Descriptor, er
 			return registry.Descriptor{}, err
 		}
 	}
+	below, read := directories{}, 0
 	for _, step := range spec.steps() {
 		if err := ctx.Err(); err != nil {
 			return registry.Descriptor{}, err
 		}
-		layer, diff, err := addLayer(out, step.write)
+		for ; read < len(manifest.Layers); read++ {
+			if err := below.read(out, manifest.Layers[read]); err != nil {
+				return registry.Descriptor{}, fmt.Errorf("read layer %s: %w", manifest.Layers[read].Digest, err)
+			}
+		}
+		layer, diff, err := addLayer(out, below, step.write)
 		if err != nil {
 			return registry.Descriptor{}, fmt.Errorf("%s: %w", step.name, err)
 		}
@@ -174,11 +180,11 @@ func (s *Spec) steps() []step {
 }
 
 // addLayer writes a gzipped tar and returns it and the digest of the tar.
-func addLayer(out *Layout, write func(*layerWriter) error) (registry.Descriptor, ref.Digest, error) {
+func addLayer(out *Layout, below directories, write func(*layerWriter) error) (registry.Descriptor, ref.Digest, error) {
 	diff := sha256.New()
 	d, err := out.add(mediaLayer, "", func(w io.Writer) error {
 		z := gzip.NewWriter(w) // without name and time in the header
-		tw := newLayerWriter(io.MultiWriter(z, diff))
+		tw := newLayerWriter(io.MultiWriter(z, diff), below)
 		if err := write(tw); err != nil {
 			return err
 		}

@@ -3,6 +3,7 @@ package build
 import (
 	"archive/tar"
 	"compress/gzip"
+	"context"
 	"encoding/json"
 	"io"
 	"net/http/httptest"
@@ -294,4 +295,48 @@ func TestTarIsDeterministic(t *testing.T) {
 	if sums[0] != sums[1] {
 		t.Fatal("two tars differ")
 	}
+}
+
+// builtBase is an image in a layout.
+type builtBase struct {
+	*Layout
+	manifest ref.Digest
+}
+
+func (b builtBase) Blob(_ context.Context, d ref.Digest) (io.ReadCloser, error) { return b.Open(d) }
+
+func (b builtBase) Manifest(ctx context.Context, _ ref.Digest) ([]byte, ref.Digest, error) {
+	body, err := readAll(ctx, b, b.manifest)
+	return body, b.manifest, err
+}
+
+// A layer names the parents of its files, and engines apply their modes and owners.
+func TestCopyKeepsDirectoriesOfLowerLayers(t *testing.T) {
+	dir := buildContext(t, map[string]string{"file": "f", "tree/spool/a": "a", "keys/sub/k": "k"})
+	if err := os.Chmod(filepath.Join(dir, "tree/spool"), os.ModeSticky|0o777); err != nil {
+		t.Fatal(err)
+	}
+	l := newLayout(t)
+	expect := func(spec Spec, want ...string) registry.Descriptor {
+		t.Helper()
+		spec.Context = dir
+		d, err := Build(t.Context(), spec, l)
+		if err != nil {
+			t.Fatal(err)
+		}
+		layers := load[registry.Document](t, l, d.Digest).Layers
+		got := contents(t, l, layers[len(layers)-1].Digest)
+		if got = slices.DeleteFunc(got, func(s string) bool { return s[0] != 'd' }); !slices.Equal(got, want) {
+			t.Errorf("%+v:\ngot  %q\nwant %q", spec.Copies, got, want)
+		}
+		return d
+	}
+	copyOf := func(from, to string) []Copy { return []Copy{{Sources: []string{from}, To: to}} }
+	expect(Spec{Copies: copyOf("file", "/tmp/")}, "dtrwxrwxrwx tmp/")
+	expect(Spec{Copies: copyOf("tree", "/root")}, "drwx------ root/", "dtrwxrwxrwx root/spool/")
+	base := expect(Spec{Copies: []Copy{{Sources: []string{"keys"}, To: "/home/app", UID: 7, Mode: 0o700}}},
+		"drwxr-xr-x home/", "drwx------ home/app/ owned", "drwx------ home/app/sub/ owned")
+	from := builtBase{l, base.Digest}
+	expect(Spec{Base: from, Copies: copyOf("file", "/tmp/new/")}, "dtrwxrwxrwx tmp/", "drwxr-xr-x tmp/new/")
+	expect(Spec{Base: from, Copies: copyOf("file", "/home/app/")}, "drwxr-xr-x home/", "drwx------ home/app/ owned")
 }

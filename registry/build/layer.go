@@ -2,6 +2,8 @@ package build
 
 import (
 	"archive/tar"
+	"cmp"
+	"compress/gzip"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +13,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"appliance/registry"
 )
 
 // certificatesPath is where Go, OpenSSL and curl expect the certificates on
@@ -22,10 +26,44 @@ type layerWriter struct {
 	*tar.Writer
 	modified time.Time
 	dirs     map[string]bool // directories written so far
+	below    directories
 }
 
-func newLayerWriter(w io.Writer) *layerWriter {
-	return &layerWriter{Writer: tar.NewWriter(w), dirs: map[string]bool{"": true, ".": true}}
+// directories has mode and owner of the directories of an image, by their relative names.
+type directories map[string]tar.Header
+
+// read adds those of the next layer. It skips layers that are not compressed with gzip.
+func (dirs directories) read(from *Layout, layer registry.Descriptor) error {
+	if layer.MediaType != mediaLayer {
+		return nil
+	}
+	f, err := from.Open(layer.Digest)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	z, err := gzip.NewReader(f)
+	if err != nil {
+		return err
+	}
+	for files := tar.NewReader(z); ; {
+		h, err := files.Next()
+		if err == io.EOF {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		name := path.Clean("/" + h.Name)[1:]
+		if h.Typeflag == tar.TypeDir {
+			dirs[name] = *h
+		} else { // a file replaces it, or a whiteout removes it
+			delete(dirs, path.Join(path.Dir(name), strings.TrimPrefix(path.Base(name), ".wh.")))
+		}
+	}
+}
+
+func newLayerWriter(w io.Writer, below directories) *layerWriter {
+	return &layerWriter{Writer: tar.NewWriter(w), below: below, dirs: map[string]bool{"": true, ".": true}}
 }
 
 func (w *layerWriter) header(h tar.Header) error {
@@ -36,7 +74,8 @@ func (w *layerWriter) header(h tar.Header) error {
 	return w.WriteHeader(&h)
 }
 
-// mkdir adds the directory name and its parents, each once.
+// mkdir adds the directory name and its parents, each once. One that a lower layer has keeps its
+// mode, and its owner unless that becomes another than root.
 func (w *layerWriter) mkdir(name string, mode int64, uid, gid int) error {
 	if w.dirs[name] {
 		return nil
@@ -45,6 +84,12 @@ func (w *layerWriter) mkdir(name string, mode int64, uid, gid int) error {
 		return err
 	}
 	w.dirs[name] = true
+	if old, ok := w.below[name]; ok {
+		mode = old.Mode & 0o7777
+		if uid == 0 && gid == 0 {
+			uid, gid = old.Uid, old.Gid
+		}
+	}
 	return w.header(tar.Header{Typeflag: tar.TypeDir, Name: name + "/", Mode: mode, Uid: uid, Gid: gid})
 }
 
@@ -174,8 +219,10 @@ func (w *layerWriter) copy(root *os.Root, e entry, c Copy) error {
 	switch {
 	case e.to == "" || e.to == ".":
 		return nil // the root directory exists
+	case st.IsDir() && st.Mode()&(fs.ModeSticky|0o777) == fs.ModeSticky|0o777: // no umask leads to that
+		return w.mkdir(e.to, cmp.Or(c.Mode, 0o1777), c.UID, c.GID)
 	case st.IsDir():
-		return w.mkdir(e.to, 0o755, c.UID, c.GID)
+		return w.mkdir(e.to, cmp.Or(c.Mode, 0o755), c.UID, c.GID)
 	case st.Mode()&fs.ModeSymlink != 0:
 		target, err := root.Readlink(e.from)
 		if err != nil {
