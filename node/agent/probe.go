@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -50,51 +51,42 @@ type prober struct {
 
 func (p *prober) run(ctx context.Context) {
 	healthy := make([]bool, len(p.checks))
-	type result struct {
-		i   int
-		ok  bool
-		why string
-	}
-	results := make(chan result)
+	faults := make([]fault, len(p.checks)) // the task has one message: that of a check which still fails
+	turn := make(chan struct{}, 1)         // a semaphore for both
 	var loops sync.WaitGroup
-	defer loops.Wait()
 	for i, c := range p.checks {
-		loops.Add(1)
-		go func() {
-			defer loops.Done()
-			p.loop(ctx, c, func(ok bool, why string) {
-				select {
-				case results <- result{i, ok, why}:
-				case <-ctx.Done():
-				}
-			})
-		}()
-	}
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case r := <-results:
-			healthy[r.i] = r.ok
-			all := true
-			for _, ok := range healthy {
-				all = all && ok
-			}
-			if all || !r.ok {
-				p.set(all, r.why)
+		note := func(f fault) {
+			turn <- struct{}{}
+			defer func() { <-turn }()
+			faults[i] = f
+			p.note(cmp.Or(f, cmp.Or(faults...)))
+		}
+		report := func(ok bool, why string) {
+			turn <- struct{}{}
+			defer func() { <-turn }()
+			failed := faults[i] != fault{}
+			healthy[i], faults[i] = ok, fault{why: why}
+			switch all := !slices.Contains(healthy, false); {
+			case ctx.Err() != nil:
+			case all || !ok:
+				p.set(all, why)
+			case failed:
+				p.note(cmp.Or(faults...))
 			}
 		}
+		loops.Go(func() { p.loop(ctx, c, note, report) })
 	}
+	loops.Wait()
 }
 
 // loop repeats one check. Until the first success it runs often, but failures
 // count only after the grace period, and after one interval, since no app
 // answers at the moment of its start.
-func (p *prober) loop(ctx context.Context, c model.Check, report func(ok bool, why string)) {
+func (p *prober) loop(ctx context.Context, c model.Check, note func(fault), report func(ok bool, why string)) {
 	counts := time.Now().Add(max(c.Grace, c.Interval).D())
 	failures, fatal := 0, 0 // in a row; fatal counts towards KillAfter
 	known, ok := false, false
-	n := notice{report: p.note}
+	n := notice{report: note}
 	first := eager
 	if c.Type == "command" {
 		first = eagerCommand

@@ -237,3 +237,29 @@ func TestServerThatSpeaksFirstIsNotLogged(t *testing.T) {
 		t.Error(logged.String())
 	}
 }
+
+// The task has one message for all of its checks.
+func TestCheckThatRecoversLeavesTheCauseOfAnother(t *testing.T) {
+	for _, failsFor := range []time.Duration{time.Second, 10 * time.Second} { // too short to count, and long enough
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			check := func(name string) model.Check {
+				return model.Check{Type: "command", Command: []string{name}, Interval: model.Duration(time.Second), Timeout: model.Duration(time.Second), Failures: 3}
+			}
+			var message atomic.Value
+			from := time.Now().Add(20 * time.Second)
+			p := &prober{checks: []model.Check{check("flaky"), check("broken")},
+				note: func(f fault) { message.Store(f.why) }, set: func(_ bool, why string) { message.Store(why) },
+				exec: func(_ context.Context, args []string) (int, error) {
+					if since := time.Since(from); args[0] == "broken" || since >= 0 && since < failsFor {
+						return 1, nil
+					}
+					return 0, nil
+				}}
+			if p.run(ctx); !strings.Contains(message.Load().(string), "broken") {
+				t.Errorf("after failures for %v: %q", failsFor, message.Load())
+			}
+		})
+	}
+}

@@ -75,7 +75,7 @@ func (s *Server) silentNodes(snap *state.Snapshot, a *model.App) (names []string
 func explain(snap *state.Snapshot, a *model.App, now time.Time) *Why {
 	out := &Why{App: a.ID, Waiting: named(snap, state.Waiting.Get(snap, a.ID)), FailedDeployment: failedDeployment(snap, a)}
 	ready, completed, unreachable := 0, 0, 0
-	var failed *model.Task
+	var failed, unchecked *model.Task
 	for t := range state.Tasks.By(snap, "app", a.ID) {
 		v := taskView(snap, t)
 		if v.Ready && t.Release == a.Release {
@@ -86,6 +86,9 @@ func explain(snap *state.Snapshot, a *model.App, now time.Time) *Why {
 		}
 		if t.Unreachable() {
 			unreachable++
+		}
+		if t.Status.State == model.TaskRunning && !v.Ready && !t.Stop && t.Release == a.Release {
+			unchecked = t
 		}
 		if !unhealthy(snap, t) {
 			continue
@@ -131,6 +134,9 @@ func explain(snap *state.Snapshot, a *model.App, now time.Time) *Why {
 		out.Summary = fmt.Sprintf("%s: %d cannot be reached, because their nodes do not answer", counted, unreachable)
 		out.Fix = "find out what is wrong with the nodes; instances that may still run are replaced slowly, a tenth of all per minute"
 		out.Next = "appliance doctor"
+	case unchecked != nil:
+		out.Summary = fmt.Sprintf("%s: %s runs, but has not passed its health checks yet", counted, unchecked.ID)
+		out.Next = "appliance logs " + unchecked.ID
 	default:
 		out.Summary = counted
 		out.Next = "appliance ps --app " + a.ID

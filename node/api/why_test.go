@@ -131,3 +131,16 @@ func TestWhyOfAFirstReleaseThatFailedAndStaysInUse(t *testing.T) {
 		t.Errorf("%+v", w)
 	}
 }
+
+func TestWhyOfAnInstanceWhoseChecksHaveNoResult(t *testing.T) {
+	h := newFixture(t)
+	h.Deploy(model.AppSpec{ID: "/test/slow", Instances: 1, Checks: []model.Check{{Type: "command", Command: []string{"check"}}}})
+	h.Must(&command.CreateTasks{Tasks: []model.Task{{ID: "t1", App: "/test/slow", Release: 1, Env: "test"}}},
+		&command.Place{Placements: []model.Placement{{Task: "t1", Node: "id-ms1"}}},
+		&command.Observe{Node: "id-ms1", Statuses: []model.TaskStatus{{Task: "t1", Seq: 5, State: model.TaskRunning, At: time.Now()}}})
+	var w api.Why
+	h.call(t, "GET", "/why?app=/test/slow", "", &w)
+	if w.Summary != "0 of 1 instances are ready: t1 runs, but has not passed its health checks yet" || w.Next != "appliance logs t1" {
+		t.Errorf("%+v", w)
+	}
+}
