@@ -139,9 +139,13 @@ func (u *Upload) AppendFunc(r io.Reader, progress func(size int64)) (int64, erro
 	if err != nil {
 		return 0, ErrUploadUnknown
 	}
-	defer f.Close()
+	defer f.Close() // after a panic
 	start := u.Size()
 	err = u.copy(f, r, progress)
+	if err := f.Close(); err != nil { // it is not known which data is lost, and Commit would not be told again
+		u.discard()
+		return 0, u.store.noSpace(fmt.Errorf("upload %s: %w", u.ID, err))
+	}
 	if stateErr := u.checkpoint(); err == nil {
 		err = stateErr
 	}
