@@ -25,6 +25,7 @@ var ioTests = map[string]func(*testing.T, *suite){
 	"LogsTail":         testLogsTail,
 	"Exec":             testExec,
 	"ExecDetachKeys":   testExecDetachKeys,
+	"ExecQuiet":        testExecQuiet,
 	"ExecStdin":        testExecStdin,
 	"ExecLeavesChild":  testExecLeavesChild,
 	"ExecNotRunning":   testExecNotRunning,
@@ -119,6 +120,17 @@ func testExecStdin(t *testing.T, s *suite) {
 	code, err := s.rt.Exec(ctx(t), id, runtime.ExecSpec{Args: []string{"/app", "cat"}, Stdin: strings.NewReader(in), Stdout: &out})
 	if err != nil || code != 0 || out.String() != in {
 		t.Errorf("code %d, %v, %d of %d bytes came back", code, err, out.Len(), len(in))
+	}
+}
+
+// The end of its output is not the end of a command.
+func testExecQuiet(t *testing.T, s *suite) {
+	id := s.start(t, s.spec(t, "run"))
+	for _, stdin := range []io.Reader{nil, strings.NewReader("")} {
+		code, err := s.rt.Exec(ctx(t), id, runtime.ExecSpec{Args: []string{"/app", "quiet", "2500", "7"}, Stdin: stdin, Stdout: io.Discard})
+		if err != nil || code != 7 {
+			t.Errorf("with input %v: code %d, %v", stdin != nil, code, err)
+		}
 	}
 }
 

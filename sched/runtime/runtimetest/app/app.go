@@ -33,7 +33,7 @@ func init() {
 	commands = map[string]command{
 		"exit": exit, "run": run, "stubborn": stubborn, "signals": signals, "env": env, "say": say, "lines": lines,
 		"write": write, "read": read, "hog": hog, "spin": spin, "listen": listen, "dial": dial, "cat": cat, "hostname": hostname,
-		"id": id, "later": later,
+		"id": id, "later": later, "quiet": quiet,
 	}
 }
 
@@ -68,6 +68,16 @@ func later(ctx context.Context, _ *Proc, args []string) int {
 	case <-time.After(time.Duration(number(args, 0)) * time.Millisecond):
 		return number(args, 1)
 	}
+}
+
+// quiet is like later, but closes its output first, as a shell does for "exec program >file 2>&1".
+func quiet(ctx context.Context, p *Proc, args []string) int {
+	for _, w := range []io.Writer{p.Stdout, p.Stderr} {
+		if f, ok := w.(*os.File); ok {
+			f.Close()
+		}
+	}
+	return later(ctx, p, args)
 }
 
 // run waits for SIGTERM and then exits.
