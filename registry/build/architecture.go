@@ -32,7 +32,7 @@ func (s *Spec) programs() (string, error) {
 	found, first := map[string]bool{}, s.Config.program()
 	for _, c := range s.Copies {
 		for _, source := range c.Sources {
-			entries, err := s.expand(root, source, c)
+			entries, err := s.expand(root, source, c, nil)
 			if err != nil {
 				return "", err
 			}

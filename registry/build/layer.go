@@ -3,7 +3,6 @@ package build
 import (
 	"archive/tar"
 	"cmp"
-	"compress/gzip"
 	"errors"
 	"fmt"
 	"io"
@@ -13,8 +12,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"appliance/registry"
 )
 
 // certificatesPath is where Go, OpenSSL and curl expect the certificates on
@@ -27,39 +24,6 @@ type layerWriter struct {
 	modified time.Time
 	dirs     map[string]bool // directories written so far
 	below    directories
-}
-
-// directories has mode and owner of the directories of an image, by their relative names.
-type directories map[string]tar.Header
-
-// read adds those of the next layer. It skips layers that are not compressed with gzip.
-func (dirs directories) read(from *Layout, layer registry.Descriptor) error {
-	if layer.MediaType != mediaLayer {
-		return nil
-	}
-	f, err := from.Open(layer.Digest)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	z, err := gzip.NewReader(f)
-	if err != nil {
-		return err
-	}
-	for files := tar.NewReader(z); ; {
-		h, err := files.Next()
-		if err == io.EOF {
-			return nil
-		} else if err != nil {
-			return err
-		}
-		name := path.Clean("/" + h.Name)[1:]
-		if h.Typeflag == tar.TypeDir {
-			dirs[name] = *h
-		} else { // a file replaces it, or a whiteout removes it
-			delete(dirs, path.Join(path.Dir(name), strings.TrimPrefix(path.Base(name), ".wh.")))
-		}
-	}
 }
 
 func newLayerWriter(w io.Writer, below directories) *layerWriter {
@@ -84,7 +48,7 @@ func (w *layerWriter) mkdir(name string, mode int64, uid, gid int) error {
 		return err
 	}
 	w.dirs[name] = true
-	if old, ok := w.below[name]; ok {
+	if old := w.below[name]; w.below.has(name) {
 		mode = old.Mode & 0o7777
 		if uid == 0 && gid == 0 {
 			uid, gid = old.Uid, old.Gid
@@ -117,7 +81,7 @@ func (w *layerWriter) hostFile(from, to string) error {
 	if err != nil {
 		return err
 	}
-	return w.text(to, 0o644, string(b))
+	return w.text(w.below.resolveParent(to), 0o644, string(b))
 }
 
 // writeBaseFiles adds what programs expect even on scratch: users, resolver
@@ -143,7 +107,7 @@ type entry struct {
 
 // writeCopy adds the sources of c with Dockerfile semantics: the content of a
 // directory is copied to To; a file is copied to To, or into that directory if
-// it ends in "/".
+// it ends in "/" or the image has it.
 func (s *Spec) writeCopy(w *layerWriter, c Copy) error {
 	root, err := os.OpenRoot(s.Context)
 	if err != nil {
@@ -152,7 +116,7 @@ func (s *Spec) writeCopy(w *layerWriter, c Copy) error {
 	defer root.Close()
 	var entries []entry
 	for _, source := range c.Sources {
-		found, err := s.expand(root, source, c)
+		found, err := s.expand(root, source, c, w.below)
 		if err != nil {
 			return err
 		}
@@ -174,7 +138,7 @@ func (s *Spec) writeCopy(w *layerWriter, c Copy) error {
 }
 
 // expand lists the files of a source.
-func (s *Spec) expand(root *os.Root, source string, c Copy) ([]entry, error) {
+func (s *Spec) expand(root *os.Root, source string, c Copy, image directories) ([]entry, error) {
 	clean := path.Clean(strings.TrimPrefix(source, "/"))
 	if !fs.ValidPath(clean) {
 		return nil, fmt.Errorf("%q leaves the build context %s", source, s.Context)
@@ -188,13 +152,13 @@ func (s *Spec) expand(root *os.Root, source string, c Copy) ([]entry, error) {
 		to = strings.TrimPrefix(path.Clean(c.To), "/")
 	}
 	if !st.IsDir() {
-		if strings.HasSuffix(c.To, "/") || len(c.Sources) > 1 || c.To == "." {
+		if strings.HasSuffix(c.To, "/") || len(c.Sources) > 1 || c.To == "." || to != "" && image.has(image.resolve(to)) {
 			to = path.Join(to, path.Base(clean))
 		}
 		if to == "" {
 			return nil, fmt.Errorf("a file cannot be copied to %q itself: add a name or a slash", c.To)
 		}
-		return []entry{{clean, to}}, nil
+		return []entry{{clean, image.resolveParent(to)}}, nil
 	}
 	if _, err := root.Lstat(path.Join(clean, ".dockerignore")); err == nil {
 		return nil, fmt.Errorf("%s/.dockerignore is not supported: copy the files you want by name", clean)
@@ -205,7 +169,11 @@ func (s *Spec) expand(root *os.Root, source string, c Copy) ([]entry, error) {
 		if clean == "." {
 			below = name
 		}
-		entries = append(entries, entry{name, path.Join(to, below)})
+		if err == nil && e.IsDir() {
+			entries = append(entries, entry{name, image.resolve(path.Join(to, below))})
+		} else {
+			entries = append(entries, entry{name, image.resolveParent(path.Join(to, below))})
+		}
 		return err
 	})
 	return entries, err
