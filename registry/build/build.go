@@ -59,6 +59,7 @@ type Copy struct {
 	To      string   // as in a Dockerfile: ends in "/" for a directory
 	UID     int
 	GID     int
+	Chown   bool  // UID and GID were given, so they apply to existing directories even if they are 0
 	Mode    int64 // permission bits of files and new directories; 0 means 0755 if executable, else 0644, but 1777 stays
 }
 

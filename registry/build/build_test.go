@@ -132,7 +132,7 @@ func TestBuildOnScratch(t *testing.T) {
 		t.Fatalf("%+v", m)
 	}
 	for i, want := range [][]string{
-		{"drwxr-xr-x etc/", "-rw-r--r-- etc/group", "-rw-r--r-- etc/nsswitch.conf", "-rw-r--r-- etc/passwd", "drwx------ root/", "dtrwxrwxrwx tmp/", "drwxr-xr-x srv/"},
+		{"drwxr-xr-x etc/", "-rw-r--r-- etc/group", "-rw-r--r-- etc/nsswitch.conf", "-rw-r--r-- etc/passwd", "drwxr-xr-x root/", "dtrwxrwxrwx tmp/", "drwxr-xr-x srv/"},
 		{"-rwxr-xr-x app binary"},
 		{"drwxr-xr-x srv/", "drwxr-xr-x srv/static/ owned", "-rw-r--r-- srv/static/a.js a owned", "-rw-r--r-- srv/static/b.css b owned",
 			"Lrwxrwxrwx srv/static/link -> a.js owned", "drwxr-xr-x srv/static/sub/ owned", "-rw-r--r-- srv/static/sub/deep d owned"},
@@ -333,10 +333,12 @@ func TestCopyKeepsDirectoriesOfLowerLayers(t *testing.T) {
 	}
 	copyOf := func(from, to string) []Copy { return []Copy{{Sources: []string{from}, To: to}} }
 	expect(Spec{Copies: copyOf("file", "/tmp/")}, "dtrwxrwxrwx tmp/")
-	expect(Spec{Copies: copyOf("tree", "/root")}, "drwx------ root/", "dtrwxrwxrwx root/spool/")
+	expect(Spec{Copies: copyOf("tree", "/root")}, "drwxr-xr-x root/", "dtrwxrwxrwx root/spool/")
 	base := expect(Spec{Copies: []Copy{{Sources: []string{"keys"}, To: "/home/app", UID: 7, Mode: 0o700}}},
 		"drwxr-xr-x home/", "drwx------ home/app/ owned", "drwx------ home/app/sub/ owned")
 	from := builtBase{l, base.Digest}
 	expect(Spec{Base: from, Copies: copyOf("file", "/tmp/new/")}, "dtrwxrwxrwx tmp/", "drwxr-xr-x tmp/new/")
 	expect(Spec{Base: from, Copies: copyOf("file", "/home/app/")}, "drwxr-xr-x home/", "drwx------ home/app/ owned")
+	expect(Spec{Base: from, Copies: []Copy{{Sources: []string{"keys"}, To: "/home/app", Chown: true}}},
+		"drwxr-xr-x home/", "drwx------ home/app/", "drwx------ home/app/sub/")
 }

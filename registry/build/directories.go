@@ -3,6 +3,7 @@ package build
 import (
 	"archive/tar"
 	"compress/gzip"
+	"errors"
 	"io"
 	"maps"
 	"path"
@@ -25,38 +26,41 @@ func (dirs directories) read(from *Layout, layer registry.Descriptor) error {
 	}
 	defer f.Close()
 	z, err := gzip.NewReader(f)
-	if err != nil {
+	if errors.Is(err, gzip.ErrHeader) {
+		return nil
+	} else if err != nil {
 		return err
 	}
+	added, emptied := directories{}, map[string]bool{}
 	for files := tar.NewReader(z); ; {
 		h, err := files.Next()
 		if err == io.EOF {
-			return nil
+			break
 		} else if err != nil {
 			return err
 		}
 		name := path.Clean("/" + h.Name)[1:]
 		dir, base := path.Split(name)
-		switch {
-		case base == ".wh..wh..opq":
-			dirs.empty(dir)
-		case h.Typeflag == tar.TypeDir:
-			dirs[name] = *h
-		default: // it replaces what has its name, or is a whiteout of that
-			name = dir + strings.TrimPrefix(base, ".wh.")
-			if dirs.has(name) {
-				dirs.empty(name + "/")
-			}
-			if delete(dirs, name); h.Typeflag == tar.TypeSymlink {
-				dirs[name] = *h
-			}
+		if gone := dir + strings.TrimPrefix(base, ".wh."); base == ".wh..wh..opq" {
+			emptied[path.Dir(name)] = true
+		} else if _, ok := dirs[gone]; ok && h.Typeflag != tar.TypeDir { // it is replaced, or removed by a whiteout
+			emptied[gone] = true
+			delete(dirs, gone)
+		}
+		if h.Typeflag == tar.TypeDir || h.Typeflag == tar.TypeSymlink {
+			added[name] = *h
 		}
 	}
-}
-
-// empty forgets what is below a directory, whose name ends in a slash.
-func (dirs directories) empty(prefix string) {
-	maps.DeleteFunc(dirs, func(name string, _ tar.Header) bool { return strings.HasPrefix(name, prefix) })
+	maps.DeleteFunc(dirs, func(name string, _ tar.Header) bool {
+		for name != "." {
+			if name = path.Dir(name); emptied[name] {
+				return true
+			}
+		}
+		return false
+	})
+	maps.Copy(dirs, added)
+	return nil
 }
 
 // has reports whether there is a directory of that name, and not just a link to one.

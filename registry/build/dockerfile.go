@@ -200,7 +200,7 @@ func copyOption(c *Copy, line int, option string) error {
 		if err1 != nil || err2 != nil {
 			return syntax(line, "COPY --chown=%s: want numbers, as 1000:1000", value)
 		}
-		c.UID, c.GID = int(u), int(g)
+		c.UID, c.GID, c.Chown = int(u), int(g), true
 	case "chmod":
 		mode, err := strconv.ParseUint(value, 8, 12)
 		if err != nil {

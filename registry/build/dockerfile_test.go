@@ -29,7 +29,7 @@ CMD echo $HOME
 		t.Fatal(err)
 	}
 	want := Dockerfile{From: "debian:12", Spec: Spec{
-		Copies: []Copy{{Sources: []string{"run.sh"}, To: "/srv/app/bin/", UID: 1000, GID: 1001, Mode: 0o755}, {Sources: []string{"with space"}, To: "/x"}},
+		Copies: []Copy{{Sources: []string{"run.sh"}, To: "/srv/app/bin/", UID: 1000, GID: 1001, Chown: true, Mode: 0o755}, {Sources: []string{"with space"}, To: "/x"}},
 		Config: Config{User: "1000:1001", WorkingDir: "/srv/app", Ports: []string{"80/tcp", "53/udp"},
 			Env:        []string{"PATH_INFO=/x", "OTHER=two words", "OLD=style of value"},
 			Labels:     map[string]string{"a": "b", "c d": `e "f"`, "g": "h i"},

@@ -85,7 +85,7 @@ func (w *layerWriter) hostFile(from, to string) error {
 }
 
 // writeBaseFiles adds what programs expect even on scratch: users, resolver
-// order, /tmp, and certificates if requested.
+// order, /tmp, and certificates if requested. /root is not private: the program may be copied there, and run as another user.
 func (s *Spec) writeBaseFiles(w *layerWriter) error {
 	err := errors.Join(
 		w.text("etc/group", 0o644, "root:x:0:\nnogroup:x:65534:\n"),
@@ -96,7 +96,7 @@ func (s *Spec) writeBaseFiles(w *layerWriter) error {
 		err = w.hostFile(s.Certificates, certificatesPath)
 	}
 	work := strings.TrimPrefix(path.Clean("/"+s.Config.WorkingDir), "/")
-	return errors.Join(err, w.mkdir("root", 0o700, 0, 0), w.mkdir("tmp", 0o1777, 0, 0), w.mkdir(work, 0o755, 0, 0))
+	return errors.Join(err, w.mkdir("root", 0o755, 0, 0), w.mkdir("tmp", 0o1777, 0, 0), w.mkdir(work, 0o755, 0, 0))
 }
 
 // entry is a file to copy from the context to the layer.
@@ -183,6 +183,10 @@ func (w *layerWriter) copy(root *os.Root, e entry, c Copy) error {
 	st, err := root.Lstat(e.from)
 	if err != nil {
 		return err
+	}
+	if old, ok := w.below[e.to]; ok && c.Chown { // also to root
+		old.Uid, old.Gid = c.UID, c.GID
+		w.below[e.to] = old
 	}
 	switch {
 	case e.to == "" || e.to == ".":
