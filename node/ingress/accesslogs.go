@@ -201,16 +201,20 @@ func (l *AccessLogs) Read(ctx context.Context, app string, tail int, follow bool
 		r, feed := io.Pipe()
 		defer r.Close()
 		wg.Go(func() {
-			if q.follow && l.lost(n.ID) {
-				fmt.Fprintf(feed, `{"time":%q,"node":%q,"missing":"the node does not answer"}`+"\n", time.Now().UTC().Format(time.RFC3339Nano), n.Name)
-				for l.lost(n.ID) && sleep.For(ctx, time.Second) == nil {
-				}
-			}
-			_, err := l.from(ctx, n, q, &lineWriter{w: feed}) // whole lines only
-			for last := time.Now(); q.follow && time.Since(last) < followAgain && sleep.For(ctx, time.Second) == nil; {
-				var answered bool
-				if answered, err = l.from(ctx, n, q, &lineWriter{w: feed}); answered {
+			var err error
+			for last := time.Now(); ; {
+				if q.follow && l.lost(n.ID) {
+					fmt.Fprintf(feed, `{"time":%q,"node":%q,"missing":"the node does not answer"}`+"\n", time.Now().UTC().Format(time.RFC3339Nano), n.Name)
+					for l.lost(n.ID) && sleep.For(ctx, time.Second) == nil {
+					}
 					last = time.Now()
+				}
+				var answered bool
+				if answered, err = l.from(ctx, n, q, &lineWriter{w: feed}); answered { // whole lines only
+					last = time.Now()
+				}
+				if !q.follow || time.Since(last) >= followAgain || sleep.For(ctx, time.Second) != nil {
+					break
 				}
 			}
 			if err != nil && ctx.Err() == nil {

@@ -194,22 +194,24 @@ func TestAccessLogOnAFullDisk(t *testing.T) {
 
 func TestAccessLogNamesLostNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := withIngress("good", "silent", "down", "left")
+		c := withIngress("good", "silent", "down", "left", "later")
 		c.Must(&command.SetNodeStatus{Node: "down", Status: model.NodeDown}, &command.SetNodeStatus{Node: "left", Status: model.NodeLeft})
 		back := time.Now().Add(2 * followAgain)
-		l := &AccessLogs{Store: c.Store, Self: "mm1", Alive: func(id string) bool { return id != "silent" || time.Now().After(back) },
+		l := &AccessLogs{Store: c.Store, Self: "mm1", Alive: func(id string) bool {
+			return id != "silent" && id != "later" || time.Now().After(back) == (id == "silent")
+		},
 			Client: &http.Client{Transport: throughMemory(func(r *http.Request) http.Handler {
 				return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "from", r.URL.Hostname()) })
 			})}}
 		var out strings.Builder
-		if err := l.Read(t.Context(), "", 0, false, &out); !strings.Contains(fmt.Sprint(err), "of down, silent is") || out.String() != "from good\n" {
+		if err := l.Read(t.Context(), "", 0, false, &out); !strings.Contains(fmt.Sprint(err), "of down, silent is") || out.String() != "from good\nfrom later\n" {
 			t.Errorf("%q, %v", &out, err)
 		}
 		ctx, stop := context.WithTimeout(t.Context(), 3*followAgain)
 		defer stop()
 		out.Reset()
 		_ = l.Read(ctx, "", 0, true, &out)
-		for _, want := range []string{`"node":"down","missing":`, `"node":"silent","missing":`, "from good", "from silent"} {
+		for _, want := range []string{`"node":"down","missing":`, `"node":"silent","missing":`, `"node":"later","missing":`, "from good", "from silent"} {
 			if !strings.Contains(out.String(), want) {
 				t.Errorf("with follow there is no %s", want)
 			}
