@@ -11,6 +11,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"strings"
 	"syscall"
 
 	"appliance/raft/model"
@@ -26,8 +27,13 @@ const smallFile = 1 << 20
 // what a crash or the move of a volume has left.
 func temporary(name string) string {
 	sum := sha256.Sum256([]byte(path.Base(name)))
-	return path.Join(path.Dir(name), fmt.Sprintf(".appliance-cp-%x", sum[:8]))
+	return path.Join(path.Dir(name), fmt.Sprintf("%s%x", temporaryPrefix, sum[:8]))
 }
+
+const temporaryPrefix = ".appliance-cp-"
+
+// IsTemporary reports whether a path is that of a file that a copy has not completed.
+func IsTemporary(name string) bool { return strings.HasPrefix(path.Base(name), temporaryPrefix) }
 
 // fresh creates a temporary file, in place of one that an earlier copy has left.
 func (u *unpacker) fresh(at string, create func(at string) error) error {

@@ -35,50 +35,13 @@ const PathBackup = "/rpc/volume"
 // state of one moment; see store.Volume.Backup. It fails when ctx ends or the volume leaves that master, even if its disk hangs,
 // and if it stalls while this master is cut off.
 func (v *Service) Backup(ctx context.Context, vol *model.Volume, w io.Writer) error {
-	ctx, cancel := context.WithCancelCause(ctx)
 	out := &wire.WatchedWriter{Writer: w}
-	var watching sync.WaitGroup
-	watching.Go(func() { cancel(v.awaitDeparture(ctx, vol)) })
-	watching.Go(func() { cancel(v.awaitCutOff(ctx, out)) })
-	defer watching.Wait()
-	defer cancel(nil)
+	ctx, stop := v.whileReachable(ctx, vol, cutOffSyncs, func() bool { return !out.Used.Swap(false) })
+	defer stop()
 	if vol.Primary == v.Node.ID {
 		return v.backupHere(ctx, vol, out)
 	}
 	return v.backupThere(ctx, vol, out)
-}
-
-// awaitDeparture returns why a volume is not with its primary any more, or that ctx has ended.
-func (v *Service) awaitDeparture(ctx context.Context, vol *model.Volume) error {
-	for {
-		snap := v.Store.Snapshot()
-		switch now := state.Volumes.Get(snap, vol.Name); {
-		case now == nil || now.Identity() != vol.Identity():
-			return fmt.Errorf("volume %s was deleted or restored", vol.Name)
-		case now.Primary != vol.Primary:
-			return fmt.Errorf("volume %s has moved to another master", vol.Name)
-		}
-		if err := snap.Wait(ctx, state.Volumes.Name); err != nil {
-			return err
-		}
-	}
-}
-
-// cutOffSyncs is how many calls of sync in a row fail only if that is more than an election.
-const cutOffSyncs = 3
-
-// awaitCutOff returns when a copy gets no data and this master reaches no leader, or when ctx has ended. Such a master
-// learns of no departure, and the end of the copy waits for writes that no other master confirms.
-func (v *Service) awaitCutOff(ctx context.Context, out *wire.WatchedWriter) error {
-	for failed := 0; failed < cutOffSyncs; {
-		if err := sleep.For(ctx, watchEvery); err != nil {
-			return err
-		}
-		if failed++; out.Used.Swap(false) || v.sync(ctx) {
-			failed = 0
-		}
-	}
-	return errors.New("this master has lost contact with the majority of the masters")
 }
 
 // backupHere is pack, but does not wait for the disk after ctx has ended.

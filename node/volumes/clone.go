@@ -13,6 +13,7 @@ import (
 	"appliance/raft/model"
 	"appliance/raft/sleep"
 	"appliance/raft/state"
+	"appliance/raft/wire"
 )
 
 // Clone makes the volume to, with what from has at one moment. Apps can use from meanwhile. A new volume has the limit
@@ -136,12 +137,18 @@ func (v *Service) finish(ctx context.Context, made model.Volume, err error, like
 func (v *Service) duplicate(ctx context.Context, source *model.Volume, to string) (model.Volume, error) {
 	r, w := io.Pipe()
 	done := make(chan struct{})
+	reading, stop := context.WithCancel(ctx)
 	go func() {
 		defer close(done)
-		w.CloseWithError(v.Backup(ctx, source, w))
+		out := &wire.WatchedWriter{Writer: w}
+		w.CloseWithError(v.follow(reading, source, func(now *model.Volume) (bool, error) {
+			err := v.Backup(reading, now, out)
+			return !out.Used.Load(), err
+		}))
 	}()
 	made, err := v.Restore(ctx, to, r)
 	r.CloseWithError(errors.New("the copy has ended"))
+	stop()
 	<-done
 	if err = v.ExplainFull(err); err == nil || ctx.Err() != nil || errors.As(err, new(*model.Error)) {
 		return made, err

@@ -79,6 +79,7 @@ func mastersOn(t *testing.T, c *commandtest.Cluster, disk func() string, names .
 		rpc.HandleFunc("GET "+PathSpace, v.ServeSpace)
 		rpc.HandleFunc("GET "+PathBlock, v.ServeBlock)
 		rpc.HandleFunc("GET "+PathBackup, v.ServeBackup)
+		rpc.HandleFunc("POST "+PathFiles, v.ServeFiles)
 		server := wire.NewServer(keys, wiretest.Quiet())
 		server.Handle(wire.Copies, func(c net.Conn, p wire.Peer) {
 			deaf.Lock()

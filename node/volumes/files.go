@@ -11,10 +11,10 @@ import (
 	"io/fs"
 	"net"
 	"net/http"
-	"net/url"
 	"path"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -36,60 +36,68 @@ const (
 	maxFileRequests = 8
 	// fileTime limits one operation on a file.
 	fileTime = time.Minute
+	// fileSyncs is cutOffSyncs for an operation on a file. It is less: somebody waits, and can repeat the command elsewhere.
+	fileSyncs = 2
 	// handoverTime limits the wait for the next master of a volume, which only serves to explain an error.
 	handoverTime = 3 * time.Second
 )
 
 // Files answers a request that shell.Run has sent, for an action on the files of a volume: ActionList, ActionPack or
 // ActionUnpack, as the caller was permitted. The node that has the data does it, whether an app uses the volume or not.
+// If that is lost before any data has passed, its successor does it.
 func (v *Service) Files(w http.ResponseWriter, r *http.Request, vol *model.Volume, do shell.Action) error {
-	if vol.Primary == v.Node.ID {
-		v.awaitServed(r.Context(), vol.Identity()) // if not, the server says why
-		return v.files(w, r, vol, do)
-	}
-	n := state.Nodes.Get(v.Store.Snapshot(), vol.Primary)
-	if n == nil {
-		return model.Errorf(model.CodeConflict, "the node with volume %s was removed", vol.Name)
-	}
-	shell.Forward(w, r, func(ctx context.Context, body io.Reader) (*http.Response, error) {
-		return shell.Post(ctx, v.Dialer.BulkClient(), n, PathFiles+"?"+url.Values{"id": {vol.Identity()}, "do": {string(do)}}.Encode(), body)
+	return answerFiles(w, r, do, func(ctx context.Context, at string, e runtime.ExecSpec) error {
+		t := &transfer{in: e.Stdin, out: e.Stdout}
+		err := v.follow(ctx, vol, func(now *model.Volume) (bool, error) {
+			vol = now
+			err := v.atPrimary(ctx, vol, do, at, t)
+			return unavailable(err) && !t.began.Load(), err
+		})
+		if !unavailable(err) {
+			return err
+		}
+		return v.interrupted(ctx, vol, do, t, err)
 	})
-	return nil
 }
 
-// ServeFiles does what Files does, for masters.
+// ServeFiles does an action of Files on this node, for masters.
 func (v *Service) ServeFiles(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
-	vol := v.awaitServed(r.Context(), q.Get("id"))
+	vol, do := v.awaitServed(r.Context(), q.Get("id")), shell.Action(q.Get("do"))
 	if vol == nil {
 		http.Error(w, "this node does not serve the volume: try again in a moment", http.StatusConflict)
 		return
 	}
-	if err := v.files(w, r, vol, shell.Action(q.Get("do"))); err != nil {
+	if err := answerFiles(w, r, do, func(ctx context.Context, at string, e runtime.ExecSpec) error { return v.act(ctx, vol, do, at, e) }); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 	}
 }
 
-func (v *Service) files(w http.ResponseWriter, r *http.Request, vol *model.Volume, do shell.Action) error {
-	defer v.copying.Add(-1)
-	if v.copying.Add(1) > maxFileRequests {
-		return model.Errorf(model.CodeExhausted, "%s already copies files of %d volumes", v.Node.Name, maxFileRequests).Try("try again when one of them is done")
-	}
+// answerFiles is shell.Answer for one action on a path.
+func answerFiles(w http.ResponseWriter, r *http.Request, do shell.Action, run func(ctx context.Context, at string, e runtime.ExecSpec) error) error {
 	return shell.Answer(w, r, func(ctx context.Context, c shell.Command, e runtime.ExecSpec) (int, error) {
 		if c.Do != do || len(c.Args) != 1 {
 			return 0, model.Errorf(model.CodeInvalid, "the request differs from what was permitted")
 		}
-		return 0, v.act(ctx, vol, do, c.Args[0], e)
+		return 0, run(ctx, c.Args[0], e)
 	})
 }
 
-// act carries out an action on a path of a volume that this node has.
+// act carries out an action on a path of a volume that this node has. Standard error gets the name of each temporary file,
+// in one write, before that is created.
 func (v *Service) act(ctx context.Context, vol *model.Volume, do shell.Action, at string, e runtime.ExecSpec) error {
+	defer v.copying.Add(-1)
+	if v.copying.Add(1) > maxFileRequests {
+		return model.Errorf(model.CodeExhausted, "%s already copies files of %d volumes", v.Node.Name, maxFileRequests).Try("try again when one of them is done")
+	}
 	tree, end, err := v.tree(ctx, vol)
 	if err != nil {
 		return err
 	}
 	defer end()
+	if t, ok := tree.(*volumeTree); ok {
+		t.temporaries = e.Stderr
+	}
 	if path.Base(at) == ".." {
 		at += "/." // it has no name for a copy
 	}
@@ -103,13 +111,15 @@ func (v *Service) act(ctx context.Context, vol *model.Volume, do shell.Action, a
 		err = shell.PackTree(out, tree, name, shell.Top(at))
 	case do == shell.ActionUnpack:
 		err = shell.UnpackTree(e.Stdin, tree, destination(tree, name, at), shell.Kept)
+	case do == actionTidy && shell.IsTemporary(name):
+		err = tree.Remove(name)
 	default:
 		err = model.Errorf(model.CodeInvalid, "this node cannot %s", do)
 	}
 	if err = cmp.Or(err, out.check()); err == nil {
 		return nil
 	}
-	return cmp.Or(v.departed(ctx, vol), fileError(err, vol))
+	return cmp.Or(v.checkServed(ctx, vol), fileError(err, vol))
 }
 
 // whileListed writes only as long as the state has a volume. The files of a local one are deleted one by one afterwards, which
@@ -179,15 +189,20 @@ func destination(tree shell.Tree, name, at string) string {
 	return name
 }
 
-// departed returns an error if a volume is not on this node any more. A master stops serving one before the state names
+// checkServed returns an error if a volume is not on this node any more. A master stops serving one before the state names
 // the next, so it waits for that.
-func (v *Service) departed(ctx context.Context, vol *model.Volume) error {
+func (v *Service) checkServed(ctx context.Context, vol *model.Volume) error {
 	ctx, cancel := context.WithTimeout(ctx, handoverTime)
 	defer cancel()
 	if v.awaitServed(ctx, vol.Identity()) != nil {
 		return nil
 	}
-	if identified(v.Store.Snapshot(), vol.Identity()) == nil {
+	return departed(v.Store.Snapshot(), vol)
+}
+
+// departed is the error of an action on a volume that has left its primary.
+func departed(snap *state.Snapshot, vol *model.Volume) error {
+	if identified(snap, vol.Identity()) == nil {
 		return model.Errorf(model.CodeConflict, "the command was interrupted").Because("volume %s was deleted or restored meanwhile", vol.Name).Try("list the volumes: appliance volumes")
 	}
 	return model.Errorf(model.CodeUnavailable, "the command was interrupted").Because("volume %s has moved to another master", vol.Name).Try("repeat the command")
@@ -215,6 +230,8 @@ func fileError(err error, vol *model.Volume) error {
 			Try("name the directory that the link leads to")
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return full
+	case errors.Is(err, errCutOff):
+		return model.Errorf(model.CodeUnavailable, "%v", errCutOff).Try("run the command on another master")
 	case errors.Is(err, client.ErrClosed), errors.Is(err, rpc.ErrFenced), errors.Is(err, syscall.EINTR):
 		return model.Errorf(model.CodeUnavailable, "volume %s does not answer any more", volume).Because("%v", err).Try("see which master serves it, and try again: appliance volumes")
 	}
@@ -234,10 +251,22 @@ func (v *Service) tree(ctx context.Context, vol *model.Volume) (tree shell.Tree,
 		}
 		return shell.Dir{Root: root}, func() { root.Close() }, nil
 	}
-	cfg := client.Config{Owner: server.Inside(rand.Text()), Log: v.Log, Dial: func(context.Context) (net.Conn, error) { return v.server.Connect(id) }}
+	t := &volumeTree{ctx: ctx, dir: "."}
+	var stop func()
+	t.served, stop = v.whileReachable(context.WithoutCancel(ctx), vol, fileSyncs, t.stalled) // an interrupted copy still tidies up
+	cfg := client.Config{Owner: server.Inside(rand.Text()), Log: v.Log, Dial: func(context.Context) (net.Conn, error) {
+		if t.served.Err() != nil {
+			return nil, rpc.ErrFenced // fails all requests, also those of Close
+		}
+		c, err := v.server.Connect(id)
+		if err == nil {
+			context.AfterFunc(t.served, func() { c.Close() })
+		}
+		return c, err
+	}}
 	rand.Read(cfg.Verifier[:])
-	c := client.New(cfg)
-	return &volumeTree{ctx: ctx, c: c, dir: "."}, c.Close, nil
+	t.c = client.New(cfg)
+	return t, func() { t.c.Close(); stop() }, nil
 }
 
 // volumeTree is the shell.Tree of a volume that a master serves. It uses the volume like a mount does, so locks,
@@ -248,6 +277,16 @@ type volumeTree struct {
 	dir string // the last directory, and its handle; nil: the root
 	fh  []byte
 	buf []byte // of the file that is written; there is one at a time
+
+	served      context.Context           // see whileReachable
+	since       atomic.Pointer[time.Time] // when the running operation began; nil: there is none
+	temporaries io.Writer                 // see act; may be nil
+}
+
+// stalled reports whether an operation waits for the volume. A copy that waits for its user does not. Safe for concurrent use.
+func (t *volumeTree) stalled() bool {
+	since := t.since.Load()
+	return since != nil && time.Since(*since) > watchEvery/2
 }
 
 // try runs one operation on a file and names it in the error.
@@ -258,7 +297,15 @@ func (t *volumeTree) try(op, name string, run func(by client.Caller) error) erro
 	}
 	ctx, cancel := context.WithTimeout(ctx, fileTime)
 	defer cancel()
+	if (op == "create" || op == "link") && t.temporaries != nil && shell.IsTemporary(name) {
+		_, _ = io.WriteString(t.temporaries, name) // if the caller is gone, ctx ends
+	}
+	t.since.Store(new(time.Now()))
 	err := run(client.Caller{C: ctx.Done()})
+	t.since.Store(nil)
+	if err != nil && t.served.Err() != nil {
+		err = fmt.Errorf("%w: %w", rpc.ErrFenced, context.Cause(t.served))
+	}
 	var status proto.Status
 	if errors.As(err, &status) {
 		err = status.Errno()
