@@ -166,6 +166,7 @@ func (v *Service) atPrimary(ctx context.Context, vol *model.Volume, do shell.Act
 	_, err := shell.Run(served, shell.Command{Do: do, Args: []string{at}}, streams, func(ctx context.Context, body io.Reader) (*http.Response, error) {
 		resp, err := shell.Post(ctx, v.Dialer.BulkClient(), n, PathFiles+"?"+url.Values{"id": {vol.Identity()}, "do": {string(do)}}.Encode(), body)
 		if err == nil && do == shell.ActionUnpack {
+			context.AfterFunc(ctx, func() { resp.Body.Close() }) // net/http ignores ctx while it waits until it may send more
 			accepted <- input()
 		}
 		return resp, err

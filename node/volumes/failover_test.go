@@ -108,13 +108,16 @@ func TestCopyEndsWithItsPrimaryAndLeavesNoTemporaryFile(t *testing.T) {
 	files, result := filesOf(t, all["mm3"].Service, "data"), make(chan error, 1)
 	in, feed := io.Pipe()
 	defer feed.Close()
-	go feed.Write(archiveOf(t, &tar.Header{Name: "f", Size: 3 << 20}).Bytes()[:2<<20])
+	archive := archiveOf(t, &tar.Header{Name: "f", Size: 20 << 20}).Bytes()
+	go feed.Write(archive[:2<<20])
 	go func() { _, err := files(shell.ActionUnpack, "/", in); result <- err }()
 	eventually(t, "the copy has begun", func() bool {
 		got, _ := files(shell.ActionList, "/", nil)
 		return strings.Contains(got, ".appliance-cp-")
 	})
 	pause()
+	go feed.Write(archive[2<<20:]) // more than the connection takes
+	time.Sleep(time.Second / 2)
 	promote()
 	began := time.Now()
 	if text := fmt.Sprint(<-result); !strings.Contains(text, "from mm1 to mm2") || !strings.Contains(text, "a part of the copy") || strings.Contains(text, "temporary") {
