@@ -33,7 +33,10 @@ func temporary(name string) string {
 const temporaryPrefix = ".appliance-cp-"
 
 // IsTemporary reports whether a path is that of a file that a copy has not completed.
-func IsTemporary(name string) bool { return strings.HasPrefix(path.Base(name), temporaryPrefix) }
+func IsTemporary(name string) bool {
+	sum, ok := strings.CutPrefix(path.Base(name), temporaryPrefix)
+	return ok && len(sum) == 16 && strings.Trim(sum, "0123456789abcdef") == ""
+}
 
 // fresh creates a temporary file, in place of one that an earlier copy has left.
 func (u *unpacker) fresh(at string, create func(at string) error) error {

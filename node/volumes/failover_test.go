@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -17,6 +19,7 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
+	"appliance/raft/needs"
 	"appliance/raft/state"
 	"appliance/sched/runtime"
 )
@@ -134,11 +137,30 @@ func TestCopyEndsWithItsPrimaryAndLeavesNoTemporaryFile(t *testing.T) {
 func TestOnlyTemporaryFilesAreTidied(t *testing.T) {
 	v := volumesForFiles(t)
 	files := filesOf(t, v, "shared")
-	if _, err := files(shell.ActionUnpack, "/", archiveOf(t, &tar.Header{Name: "f"})); err != nil {
+	for _, name := range []string{"f", ".appliance-cp-notes"} {
+		if _, err := files(shell.ActionUnpack, "/", archiveOf(t, &tar.Header{Name: name})); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := files(actionTidy, name, nil); err == nil || !strings.Contains(sizes(t, v, "shared"), name) {
+			t.Errorf("%s was removed: %v", name, err)
+		}
+	}
+}
+
+func TestDamagedLocalVolumeIsNoLostPrimary(t *testing.T) {
+	needs.Root(t)
+	c := commandtest.New()
+	c.Node("mm1", "192.0.2.1", model.RoleMaster)
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "local", Primary: "id-mm1", Local: true, MaxBytes: 16 << 20}})
+	v := storage(t, c, "id-mm1", t.TempDir())
+	v.Node.Data = t.TempDir()
+	file := v.fileSystem(state.Volumes.Get(c.Store.Snapshot(), "local").Identity()).File
+	if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, make([]byte, 16<<20), 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := files(actionTidy, "f", nil); err == nil || sizes(t, v, "shared") == "" {
-		t.Error("another file was removed:", err)
+	_, err := filesOf(t, v, "local")(shell.ActionList, "/", nil)
+	if e, _ := errors.AsType[*model.Error](err); e == nil || !strings.Contains(e.Fix, "e2fsck") {
+		t.Errorf("%#v", err)
 	}
 }
 

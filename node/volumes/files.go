@@ -53,7 +53,7 @@ func (v *Service) Files(w http.ResponseWriter, r *http.Request, vol *model.Volum
 			err := v.atPrimary(ctx, vol, do, at, t)
 			return unavailable(err) && !t.began.Load(), err
 		})
-		if !unavailable(err) {
+		if !unavailable(err) || vol.Local { // that has no successor, and its errors have their own advice
 			return err
 		}
 		return v.interrupted(ctx, vol, do, t, err)
