@@ -69,11 +69,34 @@ func (f *File) seek(by Caller, off uint64, hole bool) (uint64, error) {
 	return at, nil
 }
 
-// allocate reserves no disk space: a volume is delegated only while there is plenty.
-func (d *delegation) allocate(by Caller, f *File, size uint64) error {
+// largeAllocation is the size from which on an allocation may not fit, although the volume is delegated.
+const largeAllocation = 16 << 20
+
+// allocate reserves no disk space: a volume is delegated only while there is plenty. It refuses what cannot fit.
+func (d *delegation) allocate(by Caller, f *File, off, n uint64) error {
 	a, err := d.tree.Attr(store.Ino(f.fileid))
-	if err == nil && a.Size < size {
-		_, err = d.setattr(by, f.fh, proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: size})
+	if err != nil || a.Size >= off+n {
+		return err
+	}
+	if more := min(n, off+n-a.Size); more >= largeAllocation && off+n <= store.MaxFileSize {
+		if err := d.fits(by, more); err != nil {
+			return err
+		}
+	}
+	_, err = d.setattr(by, f.fh, proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: off + n})
+	return err
+}
+
+// fits returns ENOSPC if the server has less free space than so many bytes.
+func (d *delegation) fits(by Caller, bytes uint64) error {
+	fs, err := d.c.Statfs(by)
+	if err == nil && fs.SpaceAvail < bytes {
+		if err = d.flush(by); err == nil { // it may not know of removals yet
+			fs, err = d.c.Statfs(by)
+		}
+	}
+	if err == nil && fs.SpaceAvail < bytes {
+		return syscall.ENOSPC
 	}
 	return err
 }

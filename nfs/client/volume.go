@@ -156,7 +156,7 @@ func (f *File) Append(by Caller, data []byte) error {
 // Allocate makes the file at least off+n bytes long, which counts for the volume's limit. It never makes it shorter,
 // whatever other hosts do. The caller must not write to the file or truncate it meanwhile.
 func (f *File) Allocate(by Caller, off, n uint64) error {
-	return do0(f.c, by, func(d *delegation) error { return d.allocate(by, f, off+n) },
+	return do0(f.c, by, func(d *delegation) error { return d.allocate(by, f, off, n) },
 		func() error { return f.changeRange(by, proto.OpAllocate, off, n) })
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"math/rand/v2"
 	"os"
@@ -320,6 +321,22 @@ func TestAloneUntilTheDiskIsFull(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+}
+
+// Installers and databases allocate a file to find out whether it fits.
+func TestAllocationThatCannotFitIsRefused(t *testing.T) {
+	t.Parallel()
+	needs.Device(t, "/dev/fuse")
+	v := startVolume(t, needs.Disk(t, "600m"), 0)
+	f, err := os.Create(v.mount(1) + "/large")
+	must(t, err)
+	defer f.Close()
+	v.alone(1)
+	wantErr(t, unix.Fallocate(int(f.Fd()), 0, 0, 1<<30), unix.ENOSPC)
+	if end, err := f.Seek(0, io.SeekEnd); end != 0 {
+		t.Errorf("the file has %d bytes, %v", end, err)
+	}
+	must(t, unix.Fallocate(int(f.Fd()), 0, 1<<30, 64<<20))
 }
 
 // A write that the server refuses is reported to each open file once, whoever closes or syncs it before.

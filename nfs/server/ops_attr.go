@@ -99,7 +99,7 @@ func (c *compound) encodeOne(e *xdr.Encoder, n int, a store.Attr, u store.Usage)
 func encodeRest(e *xdr.Encoder, n int, a store.Attr) {
 	switch n {
 	case proto.AttrMaxFileSize:
-		e.U64(1 << 42)
+		e.U64(store.MaxFileSize)
 	case proto.AttrMaxLink:
 		e.U32(32000)
 	case proto.AttrMaxName:

@@ -11,6 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// MaxFileSize is the largest size of a file in bytes, which is below the limit of ext4 with 4 KiB blocks.
+const MaxFileSize = 1 << 42
+
 // The log has what programs can read afterwards: a size, or zeros. So all releases understand it. Disk space is reserved on
 // this node only. It is freed on all, by a record that follows the zeros (a trim), and changes no content.
 
@@ -18,7 +21,7 @@ import (
 // fallocate(2). After ENOSPC the file may be longer.
 func (v *Volume) Allocate(ino Ino, off, n uint64) (lsn uint64, err error) {
 	err = v.withRange(ino, off, n, func(f *file, size uint64) error {
-		if off+n > maxFileSize {
+		if off+n > MaxFileSize {
 			return syscall.EFBIG
 		}
 		v.mu.Lock()

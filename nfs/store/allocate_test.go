@@ -33,7 +33,7 @@ func TestDiskSpaceIsReservedAndFreed(t *testing.T) {
 	step("a hole in data", v.Deallocate, mib-5, 2*mib+10, 6*mib)
 	step("reserved space, and after the end", v.Deallocate, 4*mib, math.MaxInt64, 2*mib)
 
-	for want, r := range map[error][2]uint64{syscall.EINVAL: {0, 0}, syscall.EFBIG: {maxFileSize, 1}, syscall.ENOSPC: {0, 17 * mib}} {
+	for want, r := range map[error][2]uint64{syscall.EINVAL: {0, 0}, syscall.EFBIG: {MaxFileSize, 1}, syscall.ENOSPC: {0, 17 * mib}} {
 		_, err := v.Allocate(ino, r[0], r[1])
 		if a, _ := v.Attr(ino); !errors.Is(err, want) || a.Size != 8*mib {
 			t.Errorf("%d: got %v and size %d, want %v", r, err, a.Size, want)

@@ -336,7 +336,7 @@ var zeroBlock [sumBlock]byte
 // PutHole appends a hole up to an offset in bytes. It fails unless the present end and that are multiples of 4 KiB, in this
 // order. Data of an earlier attempt in the hole is dropped, with all that follows.
 func (d *NewData) PutHole(to uint64) error {
-	if to < uint64(d.size) || to > maxFileSize || to%sumBlock != 0 || d.size%sumBlock != 0 {
+	if to < uint64(d.size) || to > MaxFileSize || to%sumBlock != 0 || d.size%sumBlock != 0 {
 		return fmt.Errorf("data at %d cannot follow %d bytes of %s", to, d.size, d.data.Name())
 	}
 	old, err := seek(d.data, uint64(d.size), unix.SEEK_DATA, to)

@@ -341,7 +341,7 @@ func TestHolesAreNotRead(t *testing.T) {
 	for _, at := range []uint64{kept, flipped, lost} {
 		put(t, v, ino, at, []byte("data"))
 	}
-	resize(t, v, ino, maxFileSize)
+	resize(t, v, ino, MaxFileSize)
 	if err := errors.Join(v.Checkpoint(), os.Truncate(v.files.path(ino), lost-runUnit)); err != nil {
 		t.Fatal(err)
 	}
@@ -368,7 +368,7 @@ func TestHolesAreNotRead(t *testing.T) {
 	}
 	copied, got := open(t, dir, Options{}), make([]byte, 6)
 	defer copied.Close()
-	for at, want := range map[uint64]string{kept - 1: "\x00data\x00", maxFileSize - 6: "\x00\x00\x00\x00\x00\x00"} {
+	for at, want := range map[uint64]string{kept - 1: "\x00data\x00", MaxFileSize - 6: "\x00\x00\x00\x00\x00\x00"} {
 		if n, _, _, err := copied.Read(ino, at, got); err != nil || string(got[:n]) != want {
 			t.Errorf("at %d: %q, %v", at, got[:n], err)
 		}
@@ -385,7 +385,7 @@ func TestScrubLeavesOutHolesFromAnyPosition(t *testing.T) {
 	v := open(t, t.TempDir(), Options{})
 	defer v.Close()
 	ino := create(t, v, "f")
-	resize(t, v, ino, maxFileSize)
+	resize(t, v, ino, MaxFileSize)
 	v.scrub.Ino, v.scrub.Off = ino, 100
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()

@@ -157,7 +157,7 @@ func (v *Volume) guard(ino Ino, f *file, off, n uint64) (wait bool, err error) {
 	switch {
 	case off == proto.AppendOffset:
 		off = a.Size
-	case off+n < off || off+n > maxFileSize:
+	case off+n < off || off+n > MaxFileSize:
 		return false, nil
 	case n == 0 && off%sumBlock != 0 && off < a.Size:
 		n = 1 // the beginning of that block is kept

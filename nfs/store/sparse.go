@@ -70,7 +70,7 @@ func (v *Volume) Sparse(max int) (out []Hole) {
 // the end of the file. See Extent.
 func (v *Volume) Seek(ino Ino, off uint64, hole bool) (at uint64, a Attr, err error) {
 	if !hole {
-		at, _, a, err = v.Extent(ino, off, maxFileSize)
+		at, _, a, err = v.Extent(ino, off, MaxFileSize)
 		return at, a, err
 	}
 	from, to, a, err := v.Extent(ino, off, off+1)

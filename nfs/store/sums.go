@@ -277,7 +277,7 @@ func (fs *files) storeSums(ino Ino, f *file) error {
 	}
 	defer release()
 	if closing.from != math.MaxUint64 {
-		if err := s.Truncate(int64(min(closing.from, maxFileSize) * sumLen)); err != nil {
+		if err := s.Truncate(int64(min(closing.from, MaxFileSize) * sumLen)); err != nil {
 			return err
 		}
 	}

@@ -318,7 +318,7 @@ func (v *Tree) checkSize(n *inode, size uint64) error {
 		return syscall.EISDIR
 	case n.Kind != proto.Reg:
 		return syscall.EINVAL
-	case size > maxFileSize:
+	case size > MaxFileSize:
 		return syscall.EFBIG
 	case v.delegated: // the client has compared it with the limit that it knows
 	case size > n.Size && v.maxBytes != 0 && v.t.bytes+size-n.Size > v.maxBytes:

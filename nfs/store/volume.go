@@ -35,7 +35,6 @@ const (
 	// checksum.
 	checkpointEvery = 5 * time.Minute
 	checkpointRetry = 30 * time.Second // after one that had no space, and while there is little
-	maxFileSize     = 1 << 42          // below the limit of ext4 with 4 KiB blocks
 )
 
 // Options of a volume. The zero value is usable except for Now.
