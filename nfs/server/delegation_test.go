@@ -121,6 +121,8 @@ func (r *rig) hostWith(cfg nfsclient.Config) *host {
 	h := &host{r: r, up: make(chan struct{})}
 	close(h.up)
 	cfg.Log = slog.New(slog.NewTextHandler(r.t.Output(), nil)).With("host", cfg.Owner)
+	var links sync.WaitGroup
+	r.t.Cleanup(links.Wait) // after Close: one may still sleep in before
 	cfg.Dial = func(ctx context.Context) (net.Conn, error) {
 		if !h.wait(ctx.Done()) {
 			return nil, ctx.Err()
@@ -129,9 +131,12 @@ func (r *rig) hostWith(cfg nfsclient.Config) *host {
 			return nil, errClosed
 		}
 		c, err := r.dial(ctx)
+		if err != nil {
+			return nil, err
+		}
 		l := &link{Conn: c, h: h, received: bufio.NewReaderSize(c, 1<<20), gone: make(chan struct{}), sent: make(chan []byte, 1000)}
-		go l.deliver()
-		return l, err
+		links.Go(l.deliver)
+		return l, nil
 	}
 	h.Client = nfsclient.New(cfg)
 	r.t.Cleanup(h.Close)
