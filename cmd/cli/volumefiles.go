@@ -74,10 +74,10 @@ archive of tar on standard input (also with gzip) or output. DIR/. means what is
 a directory that exists as the destination keeps its own owner and permissions. A file
 is replaced only when the new one is complete, so there must be space for both.
 
-Owners (by number), permissions and modification times are kept; outside of a volume
-only root can keep owners. Not copied are extended attributes, setuid bits of files,
-pipes and devices; files with several names are copied once for each. Long runs of
-zeros become holes in the copy; an archive on standard output has them in full.`,
+Owners (by number), permissions, modification times and hard links are kept; outside of
+a volume only root can keep owners, and where no link can be made, a name gets a copy.
+Not copied are extended attributes, setuid bits of files, pipes and devices. Long runs
+of zeros become holes in the copy; an archive on standard output has them in full.`,
 		Example: "  appliance volumes cp uploads:/2026 backup\n  appliance volumes cp dump.sql pgdata:/\n  tar -C old -c . | appliance volumes cp - uploads:/",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			client, err := a.client()

@@ -43,7 +43,7 @@ func Pack(w io.Writer, root, name string) error {
 			err = packDir(archive, Dir{dir}, ".", Top(name))
 		}
 	case info.Mode().IsRegular():
-		err = packFile(archive, func() (fs.File, error) { return os.Open(self(f)) }, top)
+		err = packFile(archive, func() (fs.File, error) { return os.Open(self(f)) }, top, new(firstNames))
 	default:
 		err = fmt.Errorf("%s is neither a file nor a directory", name)
 	}
@@ -221,7 +221,7 @@ func PackTree(w io.Writer, tree Tree, name, top string) error {
 	case info.IsDir():
 		err = packDir(archive, tree, name, top)
 	case info.Mode().IsRegular():
-		err = packFile(archive, func() (fs.File, error) { return tree.Open(name) }, path.Base(name))
+		err = packFile(archive, func() (fs.File, error) { return tree.Open(name) }, path.Base(name), new(firstNames))
 	default:
 		err = model.Errorf(model.CodeInvalid, "%s is neither a file nor a directory", name).Try("if it is a link, name what it leads to")
 	}
@@ -317,6 +317,7 @@ func modeText(m fs.FileMode) string {
 
 // packDir leaves out what is removed meanwhile, and sockets, pipes and devices, which are of no use elsewhere.
 func packDir(archive *tar.Writer, tree Tree, dir, top string) error {
+	var names firstNames
 	return fs.WalkDir(tree, dir, func(name string, d fs.DirEntry, err error) error {
 		var info fs.FileInfo
 		if err == nil {
@@ -335,11 +336,14 @@ func packDir(archive *tar.Writer, tree Tree, dir, top string) error {
 		to := path.Join(top, below)
 		switch {
 		case info.Mode().IsRegular():
-			return packFile(archive, func() (fs.File, error) { return tree.Open(name) }, to)
+			return packFile(archive, func() (fs.File, error) { return tree.Open(name) }, to, &names)
 		case info.IsDir():
 			return packHead(archive, to+"/", "", info)
 		case info.Mode()&fs.ModeSymlink != 0:
 			link, err := tree.ReadLink(name)
+			if errors.Is(err, fs.ErrNotExist) {
+				return nil
+			}
 			if err != nil {
 				return err
 			}
@@ -349,6 +353,7 @@ func packDir(archive *tar.Writer, tree Tree, dir, top string) error {
 	})
 }
 
+// packHead begins an entry. With link, that of a regular file is a hard link.
 func packHead(archive *tar.Writer, name, link string, info fs.FileInfo) error {
 	h, err := tar.FileInfoHeader(info, link)
 	if err != nil {
@@ -356,11 +361,15 @@ func packHead(archive *tar.Writer, name, link string, info fs.FileInfo) error {
 	}
 	h.Name, h.Uname, h.Gname, h.Format = name, "", "", tar.FormatPAX // names of users differ between machines; PAX has fractions of seconds
 	h.AccessTime, h.ChangeTime = time.Time{}, time.Time{}
+	if h.Typeflag == tar.TypeReg && link != "" {
+		h.Typeflag, h.Linkname, h.Size = tar.TypeLink, link, 0
+	}
 	return archive.WriteHeader(h)
 }
 
-// packFile adds a file with the size that it had when it was opened, even if it grows meanwhile.
-func packFile(archive *tar.Writer, open func() (fs.File, error), name string) error {
+// packFile adds a file with the size that it had when it was opened, even if it grows meanwhile; or a link to its
+// first name.
+func packFile(archive *tar.Writer, open func() (fs.File, error), name string, names *firstNames) error {
 	f, err := open()
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -373,7 +382,8 @@ func packFile(archive *tar.Writer, open func() (fs.File, error), name string) er
 	if err != nil || !info.Mode().IsRegular() {
 		return cmp.Or(err, fmt.Errorf("%s is no file any more", name))
 	}
-	if err := packHead(archive, name, "", info); err != nil {
+	first := names.of(info, name)
+	if err := packHead(archive, name, first, info); err != nil || first != "" {
 		return err
 	}
 	if n, err := io.CopyN(archive, f, info.Size()); err != nil {

@@ -12,7 +12,6 @@ import (
 	"os"
 	"path"
 	"strings"
-	"syscall"
 
 	"appliance/raft/model"
 
@@ -49,19 +48,44 @@ func (u *unpacker) fresh(at string, create func(at string) error) error {
 	return err
 }
 
-// link writes a symbolic or hard link. What has its name stays if that fails.
-func (u *unpacker) link(name string, h *tar.Header) error {
-	create := func(at string) error { return u.tree.Symlink(h.Linkname, at) }
-	if h.Typeflag == tar.TypeLink {
-		to, err := u.place(h.Linkname, h)
-		if err == nil {
-			_, err = u.tree.Lstat(to)
-		}
-		if err != nil || to == name { // tar stores a file that is named twice as a link to itself
+// symlink writes a symbolic link.
+func (u *unpacker) symlink(name string, h *tar.Header) error {
+	if err := u.link(name, func(at string) error { return u.tree.Symlink(h.Linkname, at) }); err != nil {
+		return err
+	}
+	return about(name, u.finish(name, h))
+}
+
+// hardLink gives a file another name. A regular one is copied if that is not possible, as on FAT or between two mounts.
+func (u *unpacker) hardLink(name string, h *tar.Header) error {
+	to, err := u.place(h.Linkname, h)
+	if err != nil {
+		return err
+	}
+	first, err := u.tree.Lstat(to)
+	if err != nil || to == name { // tar stores a file that is named twice as a link to itself
+		return err
+	}
+	regular := first.Mode().IsRegular()
+	if old, _ := u.tree.Lstat(name); !regular || !placeholder(old) {
+		if err := u.link(name, func(at string) error { return u.tree.Link(to, at) }); err == nil || !regular {
 			return err
 		}
-		create = func(at string) error { return u.tree.Link(to, at) }
 	}
+	same, err := tar.FileInfoHeader(first, "") // with the mode of h, an archive could make a secret readable
+	if err != nil {
+		return err
+	}
+	f, err := u.tree.Open(to)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return u.file(name, same, io.LimitReader(f, same.Size))
+}
+
+// link creates a symbolic or hard link. What has its name stays if that fails.
+func (u *unpacker) link(name string, create func(at string) error) error {
 	err := create(name)
 	if errors.Is(err, fs.ErrExist) {
 		at := temporary(name)
@@ -73,9 +97,6 @@ func (u *unpacker) link(name string, h *tar.Header) error {
 		if err == nil {
 			err = u.tree.Rename(at, name)
 		}
-	}
-	if err == nil && h.Typeflag == tar.TypeSymlink {
-		err = u.finish(name, h)
 	}
 	return about(name, err)
 }
@@ -93,7 +114,7 @@ func (u *unpacker) file(name string, h *tar.Header, content io.Reader) error {
 	case old.Mode()&fs.ModeSymlink == 0 && !old.Mode().IsRegular():
 		return model.Errorf(model.CodeConflict, "%s cannot be replaced by a file", name).Because("it is not a regular file").Try("remove it, or copy to another place")
 	}
-	if old != nil && old.Mode().IsRegular() && old.Size() == 0 && !linked(old) {
+	if placeholder(old) {
 		if f, err := u.tree.Overwrite(name); err == nil {
 			return about(name, u.fillEmpty(f, name, h, content))
 		}
@@ -121,8 +142,13 @@ func (u *unpacker) file(name string, h *tar.Header, content io.Reader) error {
 	return err
 }
 
-// fillEmpty writes a file in place that was empty, and is so again after an error. Containers may have a config file or a
-// secret mounted over such a file of a volume, and a rename would remove that mount.
+// placeholder reports whether a file exists, is empty and has one name. Containers may have a config file or a secret mounted
+// over such a file of a volume, and a rename would remove that mount.
+func placeholder(info fs.FileInfo) bool {
+	return info != nil && info.Mode().IsRegular() && info.Size() == 0 && !linked(info)
+}
+
+// fillEmpty writes a placeholder in place. It is empty again after an error.
 func (u *unpacker) fillEmpty(f NewFile, name string, h *tar.Header, content io.Reader) error {
 	err := fill(f, content, false)
 	if err == nil {
@@ -219,18 +245,6 @@ func (s *sparse) Write(p []byte) (n int, err error) {
 	}
 	s.off += int64(n)
 	return n, err
-}
-
-// Linked is what a Tree other than Dir returns for a file that has several names.
-type Linked struct{ fs.FileInfo }
-
-// linked reports whether a file has other names, too.
-func linked(info fs.FileInfo) bool {
-	if st, ok := info.Sys().(*syscall.Stat_t); ok {
-		return st.Nlink > 1
-	}
-	_, ok := info.(Linked)
-	return ok
 }
 
 func full(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }

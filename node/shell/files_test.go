@@ -219,24 +219,13 @@ func TestLinksOfAnEarlierCopyAreNotFollowed(t *testing.T) {
 	}
 }
 
-// replacing is a tree whose files are replaced by larger ones just before they are opened.
-type replacing struct{ Dir }
-
-func (r replacing) Open(name string) (fs.File, error) {
-	if err := errors.Join(r.WriteFile("new", []byte("a longer one"), 0o600), r.Rename("new", name)); err != nil {
-		return nil, err
-	}
-	return r.Dir.Open(name)
-}
-
 func TestReplacedFileIsCopiedWhole(t *testing.T) {
-	root, err := os.OpenRoot(tree(t, map[string]string{"a": "one"}))
-	if err != nil {
-		t.Fatal(err)
+	root := openDir(t, tree(t, map[string]string{"a": "one"}))
+	replace := func() error {
+		return errors.Join(root.WriteFile("new", []byte("a longer one"), 0o600), root.Rename("new", "a"))
 	}
-	defer root.Close()
 	var archive bytes.Buffer
-	if err := PackTree(&archive, replacing{Dir{root}}, "a", "a"); err != nil || !bytes.Contains(archive.Bytes(), []byte("a longer one")) {
+	if err := PackTree(&archive, changing{root, "a", replace}, "a", "a"); err != nil || !bytes.Contains(archive.Bytes(), []byte("a longer one")) {
 		t.Error("it is cut:", err)
 	}
 }

@@ -221,8 +221,10 @@ func (u *unpacker) one(h *tar.Header, content io.Reader) error {
 		dir.Name = name
 		u.open = append(u.open, &dir)
 		return nil
-	case tar.TypeSymlink, tar.TypeLink:
-		return u.link(name, h)
+	case tar.TypeSymlink:
+		return u.symlink(name, h)
+	case tar.TypeLink:
+		return u.hardLink(name, h)
 	case tar.TypeReg, tar.TypeGNUSparse:
 		return u.file(name, h, content)
 	}

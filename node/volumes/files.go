@@ -368,7 +368,7 @@ func infoOf(name string, a proto.Attr) fs.FileInfo {
 	h := tar.Header{Name: name, Size: int64(a.Size), Mode: int64(a.Mode & 0o7777), Uid: int(a.UID), Gid: int(a.GID), ModTime: time.Unix(0, a.Mtime),
 		Typeflag: cmp.Or(typeflags[a.Type], tar.TypeFifo)} // or a socket, which is left out, too
 	if a.Nlink > 1 {
-		return shell.Linked{FileInfo: h.FileInfo()}
+		return shell.Linked{FileInfo: h.FileInfo(), Inode: a.Fileid}
 	}
 	return h.FileInfo()
 }

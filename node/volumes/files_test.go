@@ -419,6 +419,29 @@ func TestCopyKeepsHoles(t *testing.T) {
 	}
 }
 
+func TestCopyKeepsHardLinks(t *testing.T) {
+	v := volumesForFiles(t)
+	for _, name := range []string{"shared", "local"} {
+		files, to := filesOf(t, v, name), t.TempDir()
+		_, in := files(shell.ActionUnpack, "/", archiveOf(t, &tar.Header{Name: "a", Size: 3}, &tar.Header{Name: "a2", Typeflag: tar.TypeLink, Linkname: "a"},
+			&tar.Header{Name: "b", Size: 3}, &tar.Header{Name: "b2", Typeflag: tar.TypeLink, Linkname: "b"}))
+		packed, out := files(shell.ActionPack, "/", nil)
+		if err := errors.Join(in, out, shell.Unpack(strings.NewReader(packed), to, "/", shell.Belonging(-1, -1))); err != nil {
+			t.Fatal(name, err)
+		}
+		ino := func(file string) uint64 {
+			var st syscall.Stat_t
+			if err := syscall.Stat(to+"/"+file, &st); err != nil || st.Size != 3 {
+				t.Errorf("%s: %s has %d bytes: %v", name, file, st.Size, err)
+			}
+			return st.Ino
+		}
+		if ino("a") != ino("a2") || ino("b") != ino("b2") || ino("a") == ino("b") {
+			t.Errorf("%s: other names are linked", name)
+		}
+	}
+}
+
 func TestLinksInPaths(t *testing.T) {
 	v := volumesForFiles(t)
 	link := func(name, to string) *tar.Header {
