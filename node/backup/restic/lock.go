@@ -182,13 +182,12 @@ func (r *Repository) free(ctx context.Context, exclusive bool, own ID) error {
 		} else if err != nil {
 			return err
 		}
-		if _, ours := abandoned.Load(id); ours {
-			_ = r.storage.Remove(ctx, f.Name) // for others
-		} else if time.Since(l.Time) > lockStale || r.Owner != "" && l.Owner == r.Owner && l.Process != process {
-			if err := r.storage.Remove(ctx, f.Name); err != nil {
-				return err
+		excludes := exclusive || l.Exclusive
+		if _, ours := abandoned.Load(id); ours || time.Since(l.Time) > lockStale || r.Owner != "" && l.Owner == r.Owner && l.Process != process {
+			if err := r.storage.Remove(ctx, f.Name); err != nil && excludes { // an account may be allowed only to add files
+				return fmt.Errorf("an outdated lock cannot be deleted: %w", err)
 			}
-		} else if (exclusive || l.Exclusive) && l.Time.After(last.Time) {
+		} else if excludes && l.Time.After(last.Time) {
 			last = l
 		}
 	}

@@ -581,3 +581,21 @@ func TestStalledTransferIsGivenUp(t *testing.T) {
 		})
 	}
 }
+
+// Some accounts may only add files, so that an intruder cannot delete the backups. All their locks stay.
+func TestAccountThatMayNotDelete(t *testing.T) {
+	overSSH(t, func(t *testing.T, s Storage, _ string) {
+		r, nothing := create(t, s), func(context.Context) error { return nil }
+		for _, left := range []string{"a lock of this process", "a stale one"} {
+			if err := r.Locked(t.Context(), false, nothing); err != nil {
+				t.Errorf("a backup after %s: %v", left, err)
+			}
+			if err := r.Locked(t.Context(), true, nothing); !errors.Is(err, fs.ErrPermission) { // it would stay, too
+				t.Errorf("an exclusive lock after %s: %v", left, err)
+			}
+			if _, err := r.saveDocument(t.Context(), lockDir, lock{Time: time.Now().Add(-2 * lockStale)}); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}, "-P", "remove")
+}
