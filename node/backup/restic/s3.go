@@ -155,7 +155,8 @@ func meansNoFile(e minio.ErrorResponse) bool {
 
 // meansFull reports whether a disk or a quota is used up. Amazon has no such error, so each server has its own.
 func meansFull(e minio.ErrorResponse) bool {
-	return e.StatusCode == http.StatusInsufficientStorage || strings.HasSuffix(e.Code, "QuotaExceeded") || strings.Contains(e.Message, syscall.ENOSPC.Error())
+	return e.StatusCode == http.StatusInsufficientStorage || strings.HasSuffix(e.Code, "QuotaExceeded") || strings.Contains(e.Message, syscall.ENOSPC.Error()) ||
+		strings.Contains(e.Message, "quota is reached") // Garage, with the code AccessDenied
 }
 
 func (b *bucket) save(ctx context.Context, name string, data []byte) error {

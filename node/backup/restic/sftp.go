@@ -161,9 +161,15 @@ func (s *sshDir) Save(ctx context.Context, name string, data []byte) error {
 		if err := c.MkdirAll(path.Dir(s.path(name))); err != nil {
 			return orFull(c, s.dir, len(data), err)
 		}
-		return write(c, s.path(name), data)
+		if err := write(c, s.path(name), data); !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		return errDiscarded
 	})
 }
+
+// errDiscarded is for a file that is gone right after it was written. See findings/proftpd-quota-discards-upload.sh.
+var errDiscarded = fmt.Errorf("the server has discarded the file, as ProFTPD does with one that exceeds a quota: %w", syscall.ENOSPC)
 
 func write(c *sftp.Client, name string, data []byte) error {
 	f, err := c.OpenFile(name+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
@@ -185,13 +191,16 @@ func write(c *sftp.Client, name string, data []byte) error {
 	return err
 }
 
-// orFull adds ENOSPC to an error if the disk of dir lacks the blocks or the inode for a file of some size. Version 3 of SFTP has no
-// such error.
+// saysFull matches the messages of servers for a full disk or quota. OpenSSH has none.
+var saysFull = regexp.MustCompile(`(?i)no space left|out of disk space|quota exceeded`)
+
+// orFull adds ENOSPC to an error if its message says so, or if the disk of dir lacks the blocks or the inode for a file of some size.
+// Version 3 of SFTP has no such error.
 func orFull(c *sftp.Client, dir string, size int, err error) error {
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
 		return err
 	}
-	if disk, asked := c.StatVFS(dir); asked == nil && (disk.Frsize*disk.Bavail < uint64(size) || disk.Files > 0 && disk.Favail == 0) {
+	if disk, asked := c.StatVFS(dir); saysFull.MatchString(err.Error()) || asked == nil && (disk.Frsize*disk.Bavail < uint64(size) || disk.Files > 0 && disk.Favail == 0) {
 		return fmt.Errorf("%w: %w", syscall.ENOSPC, err)
 	}
 	return err

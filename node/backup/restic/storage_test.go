@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -23,6 +24,7 @@ import (
 	"appliance/node/backup/restic/restictest"
 
 	"github.com/minio/minio-go/v7"
+	"github.com/pkg/sftp"
 	"golang.org/x/sync/errgroup"
 )
 
@@ -413,10 +415,44 @@ func TestFullBucket(t *testing.T) {
 		{StatusCode: 500, Code: "InternalError", Message: "We encountered an internal error, please try again.: cause(no space left on device)"},
 		{StatusCode: 400, Code: "XMinioAdminBucketQuotaExceeded"},
 		{StatusCode: 403, Code: "QuotaExceeded"},
+		{StatusCode: 403, Code: "AccessDenied", Message: "Forbidden: Bucket size quota is reached, maximum total size of objects for this bucket: 8000000."}, // Garage 2.2.0
 	} {
 		if err := s3Error(e); !errors.Is(err, syscall.ENOSPC) || errors.As(err, new(temporary)) {
 			t.Errorf("%s: %v", e.Code, err)
 		}
+	}
+}
+
+// refusal is a server of SFTP that stores no file. If it has no error for that, it discards the data.
+type refusal struct{ err error }
+
+func (r refusal) Filewrite(*sftp.Request) (io.WriterAt, error) { return r, nil }
+
+func (r refusal) WriteAt(p []byte, _ int64) (int, error) { return len(p), r.err }
+
+// The responses are those of ProFTPD 1.3.8 with a soft and a hard quota, and of rclone 1.73.3. No statvfs shows the reason.
+func TestFullServerOfSFTP(t *testing.T) {
+	for response, full := range map[error]bool{
+		errors.New("Quota exceeded"): true,
+		nil:                          true,
+		errors.New("write /file.new: no space left on device"): true,
+		errors.New("Failure"): false,
+	} {
+		near, far := net.Pipe()
+		handlers := sftp.InMemHandler()
+		handlers.FilePut = refusal{response}
+		var serving errgroup.Group
+		serving.Go(sftp.NewRequestServer(far, handlers).Serve)
+		c, err := sftp.NewClientPipe(near, near)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := &sshDir{dir: "/", conn: &sshConn{Client: c, kill: func() {}}}
+		err = s.Save(t.Context(), "file", []byte("text"))
+		if err == nil || errors.Is(err, syscall.ENOSPC) != full || errors.Is(err, fs.ErrNotExist) {
+			t.Errorf("%v: %v", response, err)
+		}
+		_, _ = c.Close(), serving.Wait()
 	}
 }
 
