@@ -30,7 +30,8 @@ The REPOSITORY is a directory on the master on which you run the command, such a
 mounted disk of another machine, or one of these:
 
   sftp:USER@HOST:/PATH       another machine over SSH. As root, the program ssh must
-                             get there without a question
+                             get there without a question. With a port:
+                             sftp://USER@HOST:PORT//PATH
   s3:https://HOST/BUCKET/PATH
                              a bucket of S3, with the variables AWS_ACCESS_KEY_ID and
                              AWS_SECRET_ACCESS_KEY, if needed also AWS_SESSION_TOKEN,

@@ -1070,6 +1070,38 @@ func TestBucketWithAPrivateCA(t *testing.T) {
 	}
 }
 
+func TestAdviceForPlacesThatDoNotWork(t *testing.T) {
+	address, file := restictest.SSH(t), filepath.Join(t.TempDir(), "file")
+	login, dir, _ := strings.Cut(strings.TrimPrefix(address, "sftp:"), ":")
+	ssh, err := exec.LookPath("ssh")
+	if err := errors.Join(err, os.WriteFile(file, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	advises := func(repository, want string) {
+		t.Helper()
+		if _, err := newMaster(t, "m").Create(t.Context(), Place{Repository: repository, Password: "correct horse"}, 0, quiet); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: %v, want %q", repository, err, want)
+		}
+	}
+	advises(file, "is mounted")
+	advises("sftp://"+login+dir, "begins in the user's home")
+	advises("sftp:"+login+":~/backup", "~ is not")
+	advises("sftp:"+login+":2222:"+dir, "HOST:PORT//")
+	advises("sftp:me@[::1]:"+dir, "HOST:PORT//")
+
+	wrapper := filepath.Join(t.TempDir(), "ssh")
+	t.Setenv("PATH", filepath.Dir(wrapper)+":"+os.Getenv("PATH"))
+	for _, script := range []string{
+		"echo banner >&2; echo from .bashrc; exec " + ssh + ` "$@"`,
+		"exec " + ssh + " -o BatchMode=yes -s " + login + " unknown",
+	} {
+		if err := os.WriteFile(wrapper, []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		advises(address, "enable SFTP")
+	}
+}
+
 // Nobody is there to repeat a scheduled backup, while somebody who has mistyped an address should not wait.
 func TestOnlyAnExistingRepositoryIsWaitedFor(t *testing.T) {
 	for _, existing := range []bool{false, true} {

@@ -99,6 +99,8 @@ func isFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is
 // explain says what an error of the repository means for the user.
 func (p Place) explain(err error) error {
 	var known *model.Error
+	var file *fs.PathError
+	overSSH := strings.HasPrefix(p.Repository, sftp)
 	switch {
 	case err == nil, errors.As(err, &known), errors.Is(err, context.Canceled):
 		return err
@@ -124,13 +126,18 @@ func (p Place) explain(err error) error {
 			Try("delete other files there or enlarge the disk, and repeat the command: without a lock, no backup can be made or deleted. Earlier backups are complete")
 	case isFull(err):
 		return model.Errorf(model.CodeExhausted, "the disk of %s is full", p.Repository).Because("%v", err).Try("free some space there, or have a lower --keep delete old backups, and repeat the command. Earlier backups are complete")
+	case errors.Is(err, fs.ErrNotExist) && overSSH:
+		return model.Errorf(model.CodeNotFound, "%s does not exist", p.Repository).Because("%v", err).
+			Try("create or mount the directory on the server, and name it as the program sftp shows it. A path begins in the user's home directory unless it has a slash of its own, as in sftp://HOST//srv/backup; ~ is not expanded")
 	case errors.Is(err, fs.ErrNotExist):
 		return model.Errorf(model.CodeNotFound, "%s does not exist", p.Repository).Because("%v", err).Try("create the directory, or mount what should be there; a path without a host is one of the master that runs the command")
 	}
 	out := model.Errorf(model.CodeUnavailable, "the backups in %s cannot be used", p.Repository).Because("%v", err)
-	switch overSSH := strings.HasPrefix(p.Repository, sftp); {
+	switch {
 	case errors.Is(err, restic.ErrStalled):
 		out = out.Try("see whether the server or its disk hangs, and whether the network to it carries large packets and at least 500 kbit/s; then repeat the command")
+	case errors.Is(err, restic.ErrNoSFTP):
+		out = out.Try("enable SFTP for that user on the server, and see that the user's shell prints nothing: ssh USER@HOST true")
 	case overSSH && restic.Unreachable(err):
 		out = out.Try("see whether the server runs, and log in once as root on this master with the program ssh, which must know the host and have a key without a passphrase")
 	case overSSH:
@@ -140,7 +147,9 @@ func (p Place) explain(err error) error {
 	case restic.Unreachable(err):
 		out = out.Try("see whether the address is right and the server runs, and repeat the command")
 	case strings.HasPrefix(p.Repository, s3):
-		out = out.Try("see whether the bucket exists, and whether the credentials are right, have not expired, and may list, read, write and delete in it")
+		out = out.Try("see whether the bucket exists, whether AWS_REGION is unset or that of the bucket, and whether the credentials are right, have not expired, and may list, read, write and delete in it")
+	case errors.As(err, &file) && strings.HasPrefix(file.Path, filepath.Clean(p.Repository)): // not one of the master's own
+		out = out.Try("see whether that is a directory in which root of this master may read and write, and whether its disk is mounted and not read-only")
 	}
 	return out
 }

@@ -35,6 +35,9 @@ var sshName = regexp.MustCompile(`^[A-Za-z0-9_:][A-Za-z0-9_.:@%-]*$`)
 // sshPassword matches an address with USER:PASSWORD@.
 var sshPassword = regexp.MustCompile(`^sftp:(//[^/:]*:[^/]*@|[^/:@]*:[^/]*@[^/]*:)`)
 
+// sshPort matches a path that begins with what was meant as a port.
+var sshPort = regexp.MustCompile(`^\d+:`)
+
 // SFTP returns the Storage at an address as restic writes it: sftp:USER@HOST:PATH or sftp://USER@HOST[:PORT]/PATH.
 // In both, the path begins in the user's home directory if it does not begin with a slash of its own.
 func SFTP(address string) (Storage, error) {
@@ -54,8 +57,8 @@ func SFTP(address string) (Storage, error) {
 			user, host = host[:at], host[at+1:]
 		}
 	}
-	if dir == "" || !sshName.MatchString(host) || user != "" && !sshName.MatchString(user) {
-		return nil, errors.New("it is not like sftp:USER@HOST:/PATH")
+	if dir == "" || port == "" && sshPort.MatchString(dir) || !sshName.MatchString(host) || user != "" && !sshName.MatchString(user) {
+		return nil, errors.New("it is not like sftp:USER@HOST:/PATH or, with a port or an IPv6 address in brackets, sftp://USER@HOST:PORT//PATH")
 	}
 	args := []string{"-o", "BatchMode=yes", "-o", "StrictHostKeyChecking=yes", "-o", "ConnectTimeout=15", "-o", "ServerAliveInterval=15",
 		"-o", "ControlMaster=no"} // nobody must rely on a connection that is killed
@@ -89,6 +92,9 @@ func (l *LastWords) Write(p []byte) (int, error) {
 // String returns them as one line. ssh and progress bars end theirs with a carriage return.
 func (l *LastWords) String() string { return strings.Join(strings.Fields(string(*l)), " ") }
 
+// ErrNoSFTP is for a server that accepts the login, but then does not speak SFTP.
+var ErrNoSFTP = errors.New("the login has worked, but SFTP has not started")
+
 func dialSSH(ctx context.Context, args []string) (*sshConn, error) {
 	c := &sshConn{cmd: exec.Command("ssh", args...)}
 	c.cmd.Stderr, c.cmd.WaitDelay = &c.said, time.Second
@@ -110,7 +116,14 @@ func dialSSH(ctx context.Context, args []string) (*sshConn, error) {
 	})
 	defer context.AfterFunc(ctx, c.kill)()
 	if c.Client, err = sftp.NewClientPipe(out, in, sftp.UseConcurrentWrites(true)); err != nil {
-		return nil, fmt.Errorf("ssh has not connected: %s", cmp.Or(c.end(), err.Error()))
+		said := cmp.Or(c.end(), err.Error())
+		switch {
+		case strings.Contains(err.Error(), "packet too long"): // any text, read as a length
+			return nil, fmt.Errorf("%w: the server has sent text instead", ErrNoSFTP)
+		case strings.Contains(said, "subsystem request failed"):
+			return nil, fmt.Errorf("%w: %s", ErrNoSFTP, said)
+		}
+		return nil, fmt.Errorf("ssh has not connected: %s", said)
 	}
 	return c, nil
 }
@@ -138,7 +151,7 @@ func (s *sshDir) with(ctx context.Context, op, name string, fn func(*sftp.Client
 	if err = fn(s.conn.Client); err == nil {
 		return nil
 	}
-	if _, lost := s.conn.Getwd(); lost == nil {
+	if _, lost := s.conn.Getwd(); lost == nil || errors.Is(lost, fs.ErrPermission) { // a refusal is a response, too
 		return &fs.PathError{Op: op, Path: s.path(name), Err: err}
 	}
 	said := s.conn.end()

@@ -65,7 +65,7 @@ func TestSFTPWithoutExtensions(t *testing.T) {
 
 // The error names what was refused, and a file that was there stays.
 func TestRefusalsOfSFTP(t *testing.T) {
-	for _, denied := range []string{"write", "fsync,posix-rename,rename"} {
+	for _, denied := range []string{"write", "write,realpath", "fsync,posix-rename,rename"} {
 		t.Run(denied, func(t *testing.T) {
 			overSSH(t, func(t *testing.T, s Storage, address string) {
 				dir := address[strings.LastIndex(address, ":")+1:]
@@ -250,6 +250,7 @@ func TestAddressesOfSFTP(t *testing.T) {
 		"sftp://me:password@host/b":     "",
 		"sftp:me:password@host:/b":      "",
 		"sftp:host:b@c":                 "-s -- host sftp b@c",
+		"sftp:host:2222:/b":             "",
 		"sftp:host":                     "",
 		"sftp:-oProxyCommand=x:/b":      "",
 		"sftp:-oProxyCommand=x@host:/b": "",
