@@ -75,9 +75,10 @@ a directory that exists as the destination keeps its own owner and permissions. 
 is replaced only when the new one is complete, so there must be space for both.
 
 Owners (by number), permissions, modification times and hard links are kept; outside of
-a volume only root can keep owners, and where no link can be made, a name gets a copy.
-Not copied are extended attributes, setuid bits of files, pipes and devices. Long runs
-of zeros become holes in the copy; an archive on standard output has them in full.`,
+a volume only root can keep owners. Each name gets a file of its own if that is empty,
+or if no link can be made. Not copied are extended attributes, setuid bits of files,
+pipes and devices. Long runs of zeros become holes in the copy; an archive on standard
+output has them in full.`,
 		Example: "  appliance volumes cp uploads:/2026 backup\n  appliance volumes cp dump.sql pgdata:/\n  tar -C old -c . | appliance volumes cp - uploads:/",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			client, err := a.client()

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // linkedFiles is a directory top, in which a and sub/b are one file, and c has another name outside.
@@ -122,21 +123,51 @@ func (withoutLinks) Link(_, name string) error {
 	return &fs.PathError{Op: "link", Path: name, Err: syscall.EPERM}
 }
 
-func TestNameThatCannotBeALinkGetsACopy(t *testing.T) {
-	to := tree(t, map[string]string{"secret": "text", "old": "old"})
+// linksTo returns an archive that has only hard links to a file, which everybody shall read.
+func linksTo(t *testing.T, file string, names ...string) *bytes.Buffer {
 	var archive bytes.Buffer
 	w := tar.NewWriter(&archive)
-	for _, name := range []string{"new", "old"} {
-		if err := w.WriteHeader(&tar.Header{Typeflag: tar.TypeLink, Name: name, Linkname: "secret", Mode: 0o666}); err != nil {
+	for _, name := range names {
+		if err := w.WriteHeader(&tar.Header{Typeflag: tar.TypeLink, Name: name, Linkname: file, Mode: 0o666}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := errors.Join(w.Close(), os.Chmod(to+"/secret", 0o600), UnpackTree(&archive, withoutLinks{openDir(t, to)}, "/", Belonging(-1, -1))); err != nil {
+	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
-	expect(t, to, map[string]string{"secret": "text", "old": "text", "new": "text"})
-	if info, err := os.Stat(to + "/new"); err != nil || info.Mode() != 0o600 {
-		t.Error("the copy has another mode:", info, err)
+	return &archive
+}
+
+func TestNameThatCannotBeALinkGetsACopy(t *testing.T) {
+	to := tree(t, map[string]string{"first": "text", "old": "old"})
+	if err := UnpackTree(linksTo(t, "first", "new", "old"), withoutLinks{openDir(t, to)}, "/", Belonging(-1, -1)); err != nil {
+		t.Fatal(err)
+	}
+	expect(t, to, map[string]string{"first": "text", "old": "text", "new": "text"})
+}
+
+func TestCopyForALinkMakesNoSecretReadable(t *testing.T) {
+	to := tree(t, map[string]string{"public/a": "text", "private/a": "secret", "z": ""})
+	swap := func() error { return errors.Join(os.RemoveAll(to+"/public"), os.Symlink("private", to+"/public")) }
+	var st syscall.Stat_t
+	if err := errors.Join(os.Chmod(to+"/private/a", 0o600), UnpackTree(linksTo(t, "public/a", "z"), changing{openDir(t, to), "public/a", swap}, "/", Belonging(4101, 4101)),
+		syscall.Stat(to+"/z", &st)); err != nil {
+		t.Fatal(err)
+	}
+	if st.Mode&0o777 != 0o600 || int(st.Uid) != os.Getuid() {
+		t.Errorf("the copy has mode %o and belongs to %d", st.Mode, st.Uid)
+	}
+}
+
+func TestHardLinkReplacesNoDirectoryOrPipe(t *testing.T) {
+	to := tree(t, map[string]string{"first": "text"})
+	if err := errors.Join(os.Mkdir(to+"/dir", 0o700), syscall.Mkfifo(to+"/pipe", 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"dir", "pipe"} {
+		if err := Unpack(linksTo(t, "first", name), to, "/", Belonging(-1, -1)); err == nil || sameFile(t, to+"/first", to+"/"+name) {
+			t.Errorf("%s: %v", name, err)
+		}
 	}
 }
 
@@ -160,11 +191,34 @@ func TestHardLinkKeepsAPlaceholder(t *testing.T) {
 
 func TestFirstNamesAreLimited(t *testing.T) {
 	var names firstNames
-	info, name := (&tar.Header{}).FileInfo(), strings.Repeat("n", 1<<20)
+	info, name := (&tar.Header{Size: 1}).FileInfo(), strings.Repeat("n", 1<<20)
 	for i := range uint64(100) {
 		names.of(Linked{info, i}, name)
 	}
 	if names.of(Linked{info, 0}, "second") != name || names.of(Linked{info, 99}, "second") != "" {
 		t.Errorf("%d names are kept", len(names.paths))
+	}
+}
+
+// stated is a file as a Dir describes it.
+type stated struct {
+	fs.FileInfo
+	st *syscall.Stat_t
+}
+
+func (s stated) Sys() any { return s.st }
+
+func TestOnlyNamesOfOneFileAreLinked(t *testing.T) {
+	file := func(device, number uint64, size, modified int64) fs.FileInfo {
+		return stated{(&tar.Header{Size: size, ModTime: time.Unix(0, modified)}).FileInfo(), &syscall.Stat_t{Dev: device, Ino: number, Nlink: 2}}
+	}
+	var names firstNames
+	for i, other := range []fs.FileInfo{file(1, 1, 1, 1), file(2, 1, 1, 1), file(1, 2, 1, 1), file(1, 1, 2, 1), file(1, 1, 1, 2), file(1, 3, 0, 1), file(1, 3, 0, 1)} {
+		if first := names.of(other, "first"); first != "" {
+			t.Errorf("file %d is taken for an earlier one", i)
+		}
+	}
+	if names.of(file(1, 1, 1, 1), "second") != "first" {
+		t.Error("the second name is no link")
 	}
 }

@@ -67,21 +67,34 @@ func (u *unpacker) hardLink(name string, h *tar.Header) error {
 		return err
 	}
 	regular := first.Mode().IsRegular()
-	if old, _ := u.tree.Lstat(name); !regular || !placeholder(old) {
+	old, err := u.tree.Lstat(name)
+	if !regular || err != nil || old.Mode().Type()&^fs.ModeSymlink == 0 && !placeholder(old) { // file replaces no others
 		if err := u.link(name, func(at string) error { return u.tree.Link(to, at) }); err == nil || !regular {
 			return err
 		}
 	}
-	same, err := tar.FileInfoHeader(first, "") // with the mode of h, an archive could make a secret readable
-	if err != nil {
-		return err
-	}
-	f, err := u.tree.Open(to)
+	return u.duplicate(to, name)
+}
+
+// duplicate copies a file of the tree. It keeps the owner and mode of what it has opened, as a link would: with others, an
+// archive or an app could make a secret readable.
+func (u *unpacker) duplicate(of, name string) error {
+	f, err := u.tree.Open(of)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	return u.file(name, same, io.LimitReader(f, same.Size))
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() {
+		return cmp.Or(err, fmt.Errorf("%s is no file any more", of))
+	}
+	h, err := tar.FileInfoHeader(info, "")
+	if err != nil {
+		return err
+	}
+	keeping := *u
+	keeping.owner = Kept
+	return keeping.file(name, h, io.LimitReader(f, h.Size))
 }
 
 // link creates a symbolic or hard link. What has its name stays if that fails.
