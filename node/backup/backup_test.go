@@ -1102,6 +1102,19 @@ func TestAdviceForPlacesThatDoNotWork(t *testing.T) {
 	}
 }
 
+func TestAdviceForAnAccountThatMayNotDelete(t *testing.T) {
+	m, at := newMaster(t, "m"), Place{Repository: restictest.SSH(t, "-P", "remove"), Password: "correct horse"}
+	if _, err := m.Create(t.Context(), at, 1, quiet); err != nil {
+		t.Fatal(err)
+	}
+	if b, err := m.Create(t.Context(), at, 1, quiet); b.ID == "" || !strings.Contains(fmt.Sprint(err), "--keep 0") {
+		t.Errorf("backup %q beyond the limit: %v", b.ID, err)
+	}
+	if _, err := m.Create(t.Context(), at, 0, quiet); err != nil {
+		t.Error("as advised:", err)
+	}
+}
+
 // Nobody is there to repeat a scheduled backup, while somebody who has mistyped an address should not wait.
 func TestOnlyAnExistingRepositoryIsWaitedFor(t *testing.T) {
 	for _, existing := range []bool{false, true} {

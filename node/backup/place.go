@@ -136,6 +136,8 @@ func (p Place) explain(err error) error {
 	switch {
 	case errors.Is(err, restic.ErrStalled):
 		out = out.Try("see whether the server or its disk hangs, and whether the network to it carries large packets and at least 500 kbit/s; then repeat the command")
+	case errors.Is(err, restic.ErrOldLock) && !restic.Unreachable(err):
+		out = out.Try("let this account delete files there. If it shall only add files, use --keep 0, and delete the locks with another one: restic unlock")
 	case errors.Is(err, restic.ErrNoSFTP):
 		out = out.Try("enable SFTP for that user on the server, and see that the user's shell prints nothing: ssh USER@HOST true")
 	case overSSH && restic.Unreachable(err):

@@ -185,7 +185,7 @@ func (r *Repository) free(ctx context.Context, exclusive bool, own ID) error {
 		excludes := exclusive || l.Exclusive
 		if _, ours := abandoned.Load(id); ours || time.Since(l.Time) > lockStale || r.Owner != "" && l.Owner == r.Owner && l.Process != process {
 			if err := r.storage.Remove(ctx, f.Name); err != nil && excludes { // an account may be allowed only to add files
-				return fmt.Errorf("an outdated lock cannot be deleted: %w", err)
+				return fmt.Errorf("%w: %w", ErrOldLock, err)
 			}
 		} else if excludes && l.Time.After(last.Time) {
 			last = l

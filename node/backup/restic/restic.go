@@ -35,6 +35,7 @@ var (
 	ErrLocked   = errors.New("the repository is locked")
 	ErrUnlocked = errors.New("another program has removed the lock")
 	ErrNoLock   = errors.New("no lock can be stored")
+	ErrOldLock  = errors.New("an outdated lock cannot be deleted")
 )
 
 // Storage has the files of a repository. Names are paths with slashes. Safe for concurrent use.

@@ -634,5 +634,11 @@ func TestAccountThatMayNotDelete(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+		if _, err := r.saveDocument(t.Context(), lockDir, lock{Time: time.Now().Add(-2 * lockStale), Exclusive: true}); err != nil {
+			t.Fatal(err)
+		}
+		if err := r.Locked(t.Context(), false, nothing); !errors.Is(err, ErrOldLock) { // its holder may only be suspended
+			t.Errorf("a backup after a stale exclusive lock: %v", err)
+		}
 	}, "-P", "remove")
 }
