@@ -120,7 +120,7 @@ failed; the backup has the others. A directory for the repository must exist alr
 		Example: "  appliance backup create /mnt/backup --keep 30"}
 	request := a.backupFlags(cmd, true)
 	keep := cmd.Flags().Int("keep", 0, "delete the oldest backups of this cluster until so many are left; 0 keeps all")
-	existing := cmd.Flags().Bool("existing", false, "fail if there is no repository, as when its disk is not mounted")
+	existing := cmd.Flags().Bool("existing", false, "fail if there is no repository, as when its disk is not mounted (default for that of the schedule)")
 	wait := cmd.Flags().Duration("wait", 0, "wait so long for a leader and the masters of all volumes, as after a restart of all")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		req, err := request(args)
@@ -130,7 +130,7 @@ failed; the backup has the others. A directory for the repository must exist alr
 		if c, err := a.client(); err == nil && *wait > 0 {
 			a.awaitVolumes(cmd.Context(), c, *wait)
 		}
-		req.Keep, req.Existing = *keep, *existing
+		req.Keep, req.Existing = *keep, *existing || !cmd.Flags().Changed("existing") && isScheduled(req.Repository)
 		out, err := a.backupNow(cmd, req)
 		return cmp.Or(err, incomplete(out))
 	}

@@ -100,7 +100,7 @@ lost or leaves, run the command on another.`,
 		if req.S3 != nil && req.S3.Token != "" {
 			return model.Errorf(model.CodeInvalid, "these credentials cannot be used for later backups").Because("AWS_SESSION_TOKEN is set, and they expire").Try("use those of a user that may only use this bucket")
 		}
-		req.Keep = keep
+		req.Keep, req.Existing = keep, isScheduled(where)
 		first, err := a.backupNow(cmd, req) // before anything is written: the place and the password are right
 		if err != nil {
 			return err
@@ -170,6 +170,18 @@ func writeSchedule(ctx context.Context, req api.BackupRequest, at string) error 
 
 func backupServiceUnit(self, where string, keep int) string {
 	return fmt.Sprintf(backupService, self, keep, backupSecret, backupEnv, where)
+}
+
+// isScheduled reports whether this machine has a timer for a repository. That has existed, so its disk may only not be mounted.
+func isScheduled(where string) bool {
+	unit, _ := os.ReadFile(unitPath(".service")) // empty without a schedule
+	return namesRepository(string(unit), where)
+}
+
+func namesRepository(unit, where string) bool {
+	_, command, _ := strings.Cut(unit, "\nExecStart=")
+	command, _, _ = strings.Cut(command, "\n")
+	return strings.HasSuffix(command, " "+where)
 }
 
 func unitPath(kind string) string { return unitDir + "/" + backupUnit + kind }

@@ -53,6 +53,11 @@ func TestBackupUnits(t *testing.T) {
 		if err != nil {
 			continue
 		}
+		for where, want := range map[string]bool{c.dir: true, c.dir + "/new": false, c.dir[1:]: false, backupEnv: false} {
+			if namesRepository(backupServiceUnit(self, c.dir, c.keep), where) != want {
+				t.Errorf("the unit for %s is for %s: %v", c.dir, where, !want)
+			}
+		}
 		service, timer := filepath.Join(dir, backupUnit+".service"), filepath.Join(dir, backupUnit+".timer")
 		if err := errors.Join(os.WriteFile(service, []byte(backupServiceUnit(self, c.dir, c.keep)), 0o600), os.WriteFile(timer, fmt.Appendf(nil, backupTimer, c.at), 0o600)); err != nil {
 			t.Fatal(err)

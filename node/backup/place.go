@@ -104,6 +104,9 @@ func (p Place) explain(err error) error {
 	switch {
 	case err == nil, errors.As(err, &known), errors.Is(err, context.Canceled):
 		return err
+	case errors.Is(err, restic.ErrMissing) && p.Existing:
+		return model.Errorf(model.CodeNotFound, "there are no backups in %s", p.Repository).Because("its disk may not be mounted").
+			Try("mount it. Only if the earlier backups are gone for good: appliance backup create --existing=false %s", p.Repository)
 	case errors.Is(err, restic.ErrMissing):
 		return model.Errorf(model.CodeNotFound, "there are no backups in %s", p.Repository).Try("mount what should be there, or make the first one: appliance backup create %s", p.Repository)
 	case errors.Is(err, restic.ErrNotEmpty):

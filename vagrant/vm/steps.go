@@ -107,6 +107,8 @@ func (t *test) firstMaster(ctx context.Context, g *guest) error {
 	return t.steps(ctx, g, []step{
 		{"systemctl is-active appliance-backup.timer && systemctl list-timers --no-pager appliance-backup.timer | grep appliance-backup.service", "its timer is active"},
 		{"systemctl start appliance-backup.service && appliance backup list /var/backup --password-file /root/password --json | grep -c '\"id\"' | grep -x 2", "its service has made the second backup"},
+		{`mount -t tmpfs none /var/backup && for verb in create schedule; do appliance backup $verb /var/backup --password-file /root/password 2>&1; done | grep -c 'may not be mounted' | grep -x 2 &&
+			appliance backup create /var/backup --existing=false --password-file /root/password && umount /var/backup`, "makes no new repository in place of that one, unless it is told to"},
 		{"appliance backup schedule --off && ! systemctl cat appliance-backup.timer 2>/dev/null", "and is gone after --off"},
 		{"appliance backup schedule /var/backup --password-file /root/password && appliance leave --accept-risk=lose-local-data && ! systemctl is-active appliance appliance-backup.timer", "the machine has left"},
 	})
