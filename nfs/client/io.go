@@ -160,6 +160,17 @@ func (c *Client) commitAll(by Caller) error {
 	return first
 }
 
+// commitFile commits a file if this host has it open, or is still closing it: close(2) does not wait for that.
+func (c *Client) commitFile(by Caller, fh []byte) error {
+	c.smu.Lock()
+	f := c.files[uint64(inode(fh))]
+	c.smu.Unlock()
+	if f == nil {
+		return nil
+	}
+	return f.commit(by)
+}
+
 // append appends data to the file, atomically with respect to all hosts, and durably.
 func (f *File) append(by Caller, data []byte) error {
 	s, err := f.state(by)

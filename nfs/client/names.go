@@ -68,8 +68,8 @@ func (c *Client) rootAttr(by Caller, want proto.Bitmap) (proto.Attr, error) {
 
 // setattr changes attributes. f is the open file if there is one.
 func (c *Client) setattr(by Caller, fh []byte, f *File, set proto.SetAttr) (proto.Attr, error) {
-	if f != nil && set.Mask.Has(proto.AttrSize) {
-		if err := f.commit(by); err != nil { // sending data again after the truncation would restore it
+	if set.Mask.Has(proto.AttrSize) || set.Mask.Has(proto.AttrMtimeSet) { // data that is sent again would change both
+		if err := c.commitFile(by, fh); err != nil {
 			return proto.Attr{}, err
 		}
 	}

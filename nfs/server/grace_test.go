@@ -238,6 +238,33 @@ func TestDataIsCommittedBeforeALockIsGivenUp(t *testing.T) {
 	}
 }
 
+// Writes that are sent again must not undo what followed them. The mount does not name a file that is being closed.
+func TestSizeAndTimeAfterAWriteSurviveACrash(t *testing.T) {
+	for name, set := range map[string]proto.SetAttr{
+		"size": {Mask: proto.Bits(proto.AttrSize), Size: 1},
+		"time": {Mask: proto.Bits(proto.AttrMtimeSet), Mtime: 1000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newTimelessRig(t)
+				a := r.host("a")
+				f := r.file(a.Client, "f")
+				must(t, f.Write(never, 0, []byte("data")))
+				want, err := a.Lookup(never, nil, "f")
+				must(t, err)
+				want, err = a.Setattr(never, want.FH, nil, set)
+				must(t, err)
+				time.Sleep(time.Millisecond)
+				r.crash()
+				must(t, f.Close(never))
+				if got, err := a.Getattr(never, want.FH); err != nil || got.Size != want.Size || got.Mtime != want.Mtime {
+					t.Errorf("size %d and time %d, were %d and %d: %v", got.Size, got.Mtime, want.Size, want.Mtime, err)
+				}
+			})
+		})
+	}
+}
+
 // withoutReply returns when the server has executed a request, whose reply is lost. The result comes on the next connection.
 func (h *host) withoutReply(request func() error) <-chan error {
 	h.deaf.Store(true)
