@@ -269,7 +269,7 @@ func (p *Primary) Acked() (lsns []uint64) {
 func (p *Primary) likely(node string) uint64 { return cmp.Or(p.acked[node], p.began) }
 
 // Confirm returns when it is certain that no other node has served the volume before the call, or with an error, as
-// when ctx ends.
+// when ctx ends. Then the copies that count also have the log with which this primary began, which no Wait covers.
 func (p *Primary) Confirm(ctx context.Context) error {
 	if wait := time.Until(p.after); wait > 0 {
 		if err := sleep.For(ctx, wait); err != nil {
@@ -285,7 +285,7 @@ func (p *Primary) Confirm(ctx context.Context) error {
 			l.ask = true
 			p.changed()
 		}
-		return age < leaseTime || ctx.Err() != nil
+		return age < leaseTime && p.acked[node] >= p.began || ctx.Err() != nil
 	}
 	if len(p.without(leased)) == 0 { // as for nearly every reply
 		return ctx.Err()

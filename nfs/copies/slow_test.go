@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -184,5 +185,50 @@ func TestCopyCatchesUpWithManySmallChanges(t *testing.T) {
 	p.Want([]string{"b"})
 	if c.complete(1); rounds.Load() > endless {
 		t.Error("it was complete only after the changes had ended")
+	}
+}
+
+// A primary that was killed may have records that its copies lack. When it is back, its replies show them, or say that a retry
+// was executed.
+func TestNoReplyBeforeCopiesHaveTheLogOfARestart(t *testing.T) {
+	c := newCluster(t)
+	c.primary = "a"
+	v, err := store.Open(filepath.Join(c.path("a"), "store"), store.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer v.Close()
+	lead := func(inSync ...string) *Primary {
+		p, err := Lead(Config{Record: c.record("a"), Late: time.Minute, Dial: func(ctx context.Context, node string) (net.Conn, error) {
+			conn, err := c.dial("a")(ctx, node)
+			return preceded{conn, func() { time.Sleep(20 * time.Millisecond) }}, err
+		}}, v, []byte("{}"), 1, inSync, time.Time{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(p.Close)
+		return p
+	}
+	p := lead()
+	a, lsn, err := v.Create(store.Root, "f", store.Record{Kind: proto.Reg})
+	err = errors.Join(err, v.Sync())
+	p.Want([]string{"b"})
+	c.complete(1)
+	p.Close()
+	p = lead() // writes only its own log
+	for i := 0; err == nil && i < 8; i++ {
+		lsn, err = v.Write(a.Ino, 0, make([]byte, proto.MaxIO), false, store.Origin{})
+	}
+	if err := errors.Join(err, v.Wait(lsn)); err != nil {
+		t.Fatal(err)
+	}
+	p.Close()
+	p = lead("b")
+	p.Want([]string{"b"})
+	if err := p.Confirm(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if has := p.Acked()[0]; has < lsn {
+		t.Errorf("the copy has %d of %d records", has, lsn)
 	}
 }
