@@ -74,7 +74,8 @@ type pendingWrite struct {
 	off    uint64
 	data   []byte // nil when it is not pending any more
 	verf   [8]byte
-	owners []string // of the locks under which it was written
+	origin store.Origin // of the request that has sent it first
+	owners []string     // of the locks under which it was written
 }
 
 func (c *Client) newOwner() string {

@@ -5,6 +5,7 @@ import (
 
 	"appliance/nfs/buffer"
 	"appliance/nfs/proto"
+	"appliance/nfs/store"
 )
 
 // read fills buf from off and returns the number of bytes.
@@ -102,12 +103,13 @@ func (f *File) writeOnce(by Caller, off uint64, data []byte) error {
 		return err
 	}
 	var kept []byte
+	var origin store.Origin
 	n := len(data)
 	err = f.c.doOpen(by, f, s, request{func(o *ops) {
 		at := encodeWrite(o, s, off, data, proto.Unstable)
-		kept = o.e.B[at : at+n]
+		kept, origin = o.e.B[at:at+n], o.origin
 	}, func(r *results) error {
-		w := &pendingWrite{off: off, data: kept, owners: by.Owners}
+		w := &pendingWrite{off: off, data: kept, origin: origin, owners: by.Owners}
 		if _, err := parseWrite(r, &w.verf); err != nil {
 			return err
 		}

@@ -6,6 +6,7 @@ import (
 
 	"appliance/nfs/proto"
 	"appliance/nfs/rpc"
+	"appliance/nfs/store"
 	"appliance/nfs/xdr"
 )
 
@@ -16,9 +17,10 @@ type ops struct {
 	n       uint32
 	count   int // offset of the operation count
 	seq     bool
-	lost    bool   // the caller has lost a lock: do not send the request
-	changes bool   // it may change a directory
-	sent    func() // is called after each attempt to send the request; may be nil
+	origin  store.Origin // of its SEQUENCE
+	lost    bool         // the caller has lost a lock: do not send the request
+	changes bool         // it may change a directory
+	sent    func()       // is called after each attempt to send the request; may be nil
 
 	inserts []insert
 	parts   net.Buffers // e with the inserted data; nil without any
@@ -49,12 +51,7 @@ func (c *Client) newOps(s *slot, build func(*ops)) *ops {
 	o.count = o.e.Len()
 	o.e.U32(0)
 	if s != nil {
-		o.op(proto.OpSequence)
-		o.e.Fixed(c.session[:])
-		o.e.U32(s.seq + 1)
-		o.e.U32(s.no)
-		o.e.U32(uint32(c.nslots - 1))
-		o.e.Bool(true)
+		o.sequence(store.Origin{Session: c.session, Slot: s.no, Seq: s.seq + 1}, uint32(c.nslots-1))
 	}
 	if build != nil {
 		build(o)
@@ -96,6 +93,16 @@ func (o *ops) op(n uint32) {
 	case proto.OpCreate, proto.OpLink, proto.OpRemove, proto.OpRename, proto.OpSetattr, proto.OpSetxattr, proto.OpRemovexattr:
 		o.changes = true
 	}
+}
+
+func (o *ops) sequence(id store.Origin, highestSlot uint32) {
+	o.origin = id
+	o.op(proto.OpSequence)
+	o.e.Fixed(id.Session[:])
+	o.e.U32(id.Seq)
+	o.e.U32(id.Slot)
+	o.e.U32(highestSlot)
+	o.e.Bool(true)
 }
 
 func (o *ops) putfh(fh []byte) {

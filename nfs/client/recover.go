@@ -261,6 +261,7 @@ func (c *Client) reclaimFile(f *File) error {
 		f.discard(pending...)
 		return nil
 	}
+	c.dropSurvivors(f, pending)
 	for _, w := range pending {
 		r, needed := f.rewrite(s, w)
 		if !needed {
@@ -276,6 +277,20 @@ func (c *Client) reclaimFile(f *File) error {
 		}
 	}
 	return nil
+}
+
+// dropSurvivors drops the first writes that the log of a restarted server has: another host may have overwritten them.
+// Those after a lost one stay, or it would overwrite them.
+func (c *Client) dropSurvivors(f *File, writes []*pendingWrite) {
+	lost := slices.IndexFunc(writes, func(w *pendingWrite) bool {
+		return c.sendPlain(func(o *ops) { o.sequence(w.origin, w.origin.Slot) }, nil) != nil
+	})
+	if lost >= 0 {
+		writes = writes[:lost]
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.dropPending(writes...)
 }
 
 func (c *Client) reclaimLocks(f *File, s *openState, owner string, l *heldLocks) error {

@@ -265,6 +265,27 @@ func TestSizeAndTimeAfterAWriteSurviveACrash(t *testing.T) {
 	}
 }
 
+// A host sends only those writes again that a crash has lost. Another one may have overwritten the others, and synced that.
+func TestWriteThatSurvivedACrashIsNotSentAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		first, next := r.file(r.host("a").Client, "f"), r.file(r.host("b").Client, "f")
+		for range 100 { // in each slot more than one
+			must(t, first.Write(never, 0, []byte("old")))
+		}
+		must(t, errors.Join(next.Write(never, 0, []byte("new")), next.Commit(never)))
+		disk := r.copied()
+		must(t, first.Write(never, 3, []byte("est")))
+		r.disk()
+		r.restartWith(disk)
+		must(t, first.Commit(never))
+		got := make([]byte, 6)
+		if _, err := next.Read(never, 0, got); err != nil || string(got) != "newest" {
+			t.Errorf("%q, %v", got, err)
+		}
+	})
+}
+
 // withoutReply returns when the server has executed a request, whose reply is lost. The result comes on the next connection.
 func (h *host) withoutReply(request func() error) <-chan error {
 	h.deaf.Store(true)

@@ -193,10 +193,7 @@ func opWrite(c *compound) proto.Status {
 		if st := c.mayWrite(a, sid); st != proto.OK {
 			return st
 		}
-		if off != proto.AppendOffset {
-			o.Session = proto.SessionID{}
-			o.Slot, o.Seq, o.Index = 0, 0, 0 // only an append must not be repeated
-		} else {
+		if off == proto.AppendOffset {
 			stable = proto.FileSync
 		}
 		defer c.changedData(c.cur)

@@ -257,7 +257,7 @@ func opSequence(c *compound) proto.Status {
 	defer x.mu.Unlock()
 	s := x.sessions[id]
 	if s == nil {
-		if !x.vol.Seen(c.origin) {
+		if !x.vol.Seen(c.origin, c.solo) { // by SEQUENCE alone a client asks whether a write has survived
 			return proto.ErrBadSession
 		}
 		c.oldSession = true

@@ -319,12 +319,12 @@ func (v *Volume) Done(o Origin) (Ino, bool) {
 	return v.t.Done(o)
 }
 
-// Seen reports whether any operation of the request was executed.
-func (v *Volume) Seen(o Origin) bool {
+// Seen reports whether any operation of the request was executed. With orLater, one of a later request in its slot counts, too.
+func (v *Volume) Seen(o Origin, orLater bool) bool {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	s := v.t.origins[o.Session][o.Slot]
-	return s != nil && s.seq == o.Seq
+	return s != nil && (s.seq == o.Seq || orLater && int32(s.seq-o.Seq) > 0)
 }
 
 // Origins returns the sessions whose requests are recorded.
