@@ -1,7 +1,10 @@
 package server
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
+	"math/rand/v2"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -284,6 +287,63 @@ func TestWriteThatSurvivedACrashIsNotSentAgain(t *testing.T) {
 			t.Errorf("%q, %v", got, err)
 		}
 	})
+}
+
+// Three hosts change one file in turn, without locks. One of them syncs, and writes a little more before the server crashes.
+func TestChangesOfSeveralHostsKeepTheirOrderInACrash(t *testing.T) {
+	for seed := range uint64(10) {
+		synctest.Test(t, func(t *testing.T) {
+			r, random := newTimelessRig(t), rand.New(rand.NewPCG(seed, 0))
+			var hosts [3]*host
+			var files [3]*nfsclient.File
+			for i := range hosts {
+				hosts[i] = r.host(fmt.Sprint(i))
+				files[i] = r.file(hosts[i].Client, "f")
+			}
+			attr, err := hosts[0].Lookup(never, nil, "f")
+			must(t, err)
+			var want []byte
+			grow := func(size int) { want = append(want, make([]byte, max(0, size-len(want)))...) }
+			change := func(h, kind int) {
+				off, data := random.IntN(40), bytes.Repeat([]byte{byte('a' + random.IntN(26))}, 1+random.IntN(10))
+				switch kind {
+				case 0:
+					_, err = hosts[h].Setattr(never, attr.FH, nil, proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: uint64(off)})
+					grow(off)
+					want = want[:off]
+				case 1:
+					err = files[h].Deallocate(never, uint64(off), uint64(len(data)))
+					clear(want[min(off, len(want)):min(off+len(data), len(want))])
+				case 2:
+					err = files[h].Append(never, data)
+					want = append(want, data...)
+				default:
+					err = files[h].Write(never, uint64(off), data)
+					grow(off + len(data))
+					copy(want[off:], data)
+				}
+				must(t, err)
+			}
+			for round := range 4 {
+				for range 12 {
+					change(random.IntN(3), random.IntN(8))
+				}
+				last := random.IntN(3)
+				change(last, 3)
+				must(t, files[last].Commit(never))
+				for range random.IntN(3) {
+					change(last, 3)
+				}
+				time.Sleep(time.Millisecond)
+				r.crash()
+				must(t, errors.Join(files[0].Commit(never), files[1].Commit(never), files[2].Commit(never)))
+				got := make([]byte, len(want)+1)
+				if n, err := files[0].Read(never, 0, got); err != nil || !bytes.Equal(got[:n], want) {
+					t.Fatalf("seed %d, crash %d: %q, not %q: %v", seed, round, got[:n], want, err)
+				}
+			}
+		})
+	}
 }
 
 // withoutReply returns when the server has executed a request, whose reply is lost. The result comes on the next connection.
