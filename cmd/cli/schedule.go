@@ -172,7 +172,7 @@ func backupServiceUnit(self, where string, keep int) string {
 	return fmt.Sprintf(backupService, self, keep, backupSecret, backupEnv, where)
 }
 
-// isScheduled reports whether this machine has a timer for a repository. That has existed, so its disk may only not be mounted.
+// isScheduled reports whether this machine has a timer for a repository. If that is missing, its disk may not be mounted.
 func isScheduled(where string) bool {
 	unit, _ := os.ReadFile(unitPath(".service")) // empty without a schedule
 	return namesRepository(string(unit), where)

@@ -367,6 +367,15 @@ func packHead(archive *tar.Writer, name, link string, info fs.FileInfo) error {
 	return archive.WriteHeader(h)
 }
 
+// statRegular describes an open file, which may have replaced the regular one that had its name a moment before.
+func statRegular(f fs.File, name string) (fs.FileInfo, error) {
+	info, err := f.Stat()
+	if err == nil && !info.Mode().IsRegular() {
+		err = fmt.Errorf("%s is no file any more", name)
+	}
+	return info, err
+}
+
 // packFile adds a file with the size that it had when it was opened, even if it grows meanwhile; or a link to its
 // first name.
 func packFile(archive *tar.Writer, open func() (fs.File, error), name string, names *firstNames) error {
@@ -378,9 +387,9 @@ func packFile(archive *tar.Writer, open func() (fs.File, error), name string, na
 		return err
 	}
 	defer f.Close()
-	info, err := f.Stat() // it may have replaced the one that was listed
-	if err != nil || !info.Mode().IsRegular() {
-		return cmp.Or(err, fmt.Errorf("%s is no file any more", name))
+	info, err := statRegular(f, name)
+	if err != nil {
+		return err
 	}
 	first := names.of(info, name)
 	if err := packHead(archive, name, first, info); err != nil || first != "" {

@@ -49,7 +49,7 @@ type firstNames struct {
 // of returns the path under which the archive has a file already. Otherwise it returns "", and takes name for that path.
 func (n *firstNames) of(info fs.FileInfo, name string) string {
 	id, several := inodeOf(info)
-	if !several || id.size == 0 { // an empty one must stay a placeholder
+	if !several || id.size == 0 { // with several names, an empty one would be replaced: see mayBeMountPoint
 		return ""
 	}
 	first, known := n.paths[id]

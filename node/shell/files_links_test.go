@@ -171,7 +171,7 @@ func TestHardLinkReplacesNoDirectoryOrPipe(t *testing.T) {
 	}
 }
 
-func TestHardLinkKeepsAPlaceholder(t *testing.T) {
+func TestHardLinkKeepsAMountPoint(t *testing.T) {
 	from, files := linkedFiles(t)
 	to := tree(t, map[string]string{"top/sub/b": ""})
 	before, err := os.Open(to + "/top/sub/b") // so that its number is not used again

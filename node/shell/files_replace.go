@@ -68,12 +68,17 @@ func (u *unpacker) hardLink(name string, h *tar.Header) error {
 	}
 	regular := first.Mode().IsRegular()
 	old, err := u.tree.Lstat(name)
-	if !regular || err != nil || old.Mode().Type()&^fs.ModeSymlink == 0 && !placeholder(old) { // file replaces no others
+	if !regular || err != nil || replaceable(old) {
 		if err := u.link(name, func(at string) error { return u.tree.Link(to, at) }); err == nil || !regular {
 			return err
 		}
 	}
 	return u.duplicate(to, name)
+}
+
+// replaceable reports whether a regular file may take the name of another file by a rename.
+func replaceable(old fs.FileInfo) bool {
+	return old.Mode()&fs.ModeSymlink != 0 || old.Mode().IsRegular() && !mayBeMountPoint(old)
 }
 
 // duplicate copies a file of the tree. It keeps the owner and mode of what it has opened, as a link would: with others, an
@@ -84,9 +89,9 @@ func (u *unpacker) duplicate(of, name string) error {
 		return err
 	}
 	defer f.Close()
-	info, err := f.Stat()
-	if err != nil || !info.Mode().IsRegular() {
-		return cmp.Or(err, fmt.Errorf("%s is no file any more", of))
+	info, err := statRegular(f, of)
+	if err != nil {
+		return err
 	}
 	h, err := tar.FileInfoHeader(info, "")
 	if err != nil {
@@ -127,7 +132,7 @@ func (u *unpacker) file(name string, h *tar.Header, content io.Reader) error {
 	case old.Mode()&fs.ModeSymlink == 0 && !old.Mode().IsRegular():
 		return model.Errorf(model.CodeConflict, "%s cannot be replaced by a file", name).Because("it is not a regular file").Try("remove it, or copy to another place")
 	}
-	if placeholder(old) {
+	if mayBeMountPoint(old) {
 		if f, err := u.tree.Overwrite(name); err == nil {
 			return about(name, u.fillEmpty(f, name, h, content))
 		}
@@ -155,13 +160,13 @@ func (u *unpacker) file(name string, h *tar.Header, content io.Reader) error {
 	return err
 }
 
-// placeholder reports whether a file exists, is empty and has one name. Containers may have a config file or a secret mounted
-// over such a file of a volume, and a rename would remove that mount.
-func placeholder(info fs.FileInfo) bool {
+// mayBeMountPoint reports whether a file exists, is empty and has one name. Containers may have a config file or a secret
+// mounted over such a file of a volume, and a rename would remove that mount.
+func mayBeMountPoint(info fs.FileInfo) bool {
 	return info != nil && info.Mode().IsRegular() && info.Size() == 0 && !linked(info)
 }
 
-// fillEmpty writes a placeholder in place. It is empty again after an error.
+// fillEmpty writes an empty file in place. It is empty again after an error.
 func (u *unpacker) fillEmpty(f NewFile, name string, h *tar.Header, content io.Reader) error {
 	err := fill(f, content, false)
 	if err == nil {
