@@ -159,6 +159,9 @@ func (c *Client) dial(by Caller) error {
 		return nil
 	}
 	for wait, first := dialBackoff, true; ; wait, first = min(2*wait, dialBackMax), false {
+		if c.ctx.Err() != nil {
+			return ErrClosed
+		}
 		ctx, cancel := context.WithTimeout(c.ctx, dialTimeout)
 		nc, err := c.cfg.Dial(ctx)
 		cancel()

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -48,5 +49,37 @@ func TestCloseWhileCallersStartWork(t *testing.T) {
 		})
 		c.Close()
 		callers.Wait()
+	}
+}
+
+// Work in the background starts more of it, also while Close waits.
+func TestNothingRunsAfterClose(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New(Config{Owner: "a"})
+		left := 3
+		var work func()
+		work = func() {
+			time.Sleep(time.Second)
+			if left--; left > 0 {
+				c.wg.Go(work)
+			}
+		}
+		c.wg.Go(work)
+		if c.Close(); left != 0 {
+			t.Errorf("%d pieces of work are left after Close", left)
+		}
+		time.Sleep(time.Minute)
+	})
+}
+
+// The owner of a client may take away what Dial needs when Close has returned.
+func TestClosedClientDoesNotDial(t *testing.T) {
+	c := New(Config{Owner: "a", Dial: func(context.Context) (net.Conn, error) {
+		t.Error("Dial is called after Close")
+		return nil, net.ErrClosed
+	}})
+	c.Close()
+	if _, err := c.connection(Caller{}); err != ErrClosed {
+		t.Errorf("a request got %v, not ErrClosed", err)
 	}
 }
