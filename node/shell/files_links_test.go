@@ -7,10 +7,13 @@ import (
 	"io/fs"
 	"os"
 	"os/exec"
+	"runtime"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // linkedFiles is a directory top, in which a and sub/b are one file, and c has another name outside.
@@ -220,5 +223,35 @@ func TestOnlyNamesOfOneFileAreLinked(t *testing.T) {
 	}
 	if names.of(file(1, 1, 1, 1), "second") != "first" {
 		t.Error("the second name is no link")
+	}
+}
+
+// Go's module cache and Nix's store have read-only directories.
+func TestCopyIsRepeatedWithoutRoot(t *testing.T) {
+	from, files := linkedFiles(t)
+	to := t.TempDir()
+	t.Cleanup(func() { _ = exec.Command("chmod", "-R", "u+w", from, to).Run() })
+	if err := errors.Join(os.Chmod(from+"/top/sub", 0o555), os.Chmod(from+"/top", 0o555), os.Chmod(to, 0o777)); err != nil {
+		t.Fatal(err)
+	}
+	into := openDir(t, to)
+	for round := range 2 {
+		var archive bytes.Buffer
+		if err := Pack(&archive, from, "top"); err != nil {
+			t.Fatal(err)
+		}
+		result := make(chan error)
+		go func() {
+			runtime.LockOSThread()   // the thread ends with the goroutine
+			_ = unix.Setfsuid(65534) // no effect without root
+			result <- UnpackTree(&archive, into, "/", Belonging(-1, -1))
+		}()
+		if err := <-result; err != nil {
+			t.Fatalf("copy %d: %v", round+1, err)
+		}
+		expect(t, to+"/top", files)
+		if info, err := os.Stat(to + "/top/sub"); err != nil || info.Mode().Perm() != 0o555 {
+			t.Errorf("after copy %d: %v, %v", round+1, info, err)
+		}
 	}
 }

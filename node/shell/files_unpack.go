@@ -209,18 +209,7 @@ func (u *unpacker) one(h *tar.Header, content io.Reader) error {
 	}
 	switch h.Typeflag {
 	case tar.TypeDir:
-		if err := u.tree.Mkdir(name, fs.FileMode(h.Mode).Perm()|0o700); err != nil {
-			if info, _ := u.tree.Lstat(name); info == nil {
-				return err
-			} else if !info.IsDir() {
-				return model.Errorf(model.CodeConflict, "a directory cannot be copied to %s", name).Because("that exists, and is not a directory").
-					Try("remove it, or name another destination")
-			}
-		}
-		dir := *h
-		dir.Name = name
-		u.open = append(u.open, &dir)
-		return nil
+		return u.enter(name, *h)
 	case tar.TypeSymlink:
 		return u.symlink(name, h)
 	case tar.TypeLink:
@@ -230,6 +219,30 @@ func (u *unpacker) one(h *tar.Header, content io.Reader) error {
 	}
 	return fmt.Errorf("%s: a file of type %q", h.Name, h.Typeflag)
 }
+
+// enter makes a directory, unless it exists. Its owner may change it until it is finished.
+func (u *unpacker) enter(name string, h tar.Header) error {
+	if err := u.tree.Mkdir(name, fs.FileMode(h.Mode).Perm()|0o700); err != nil {
+		local, isLocal := u.tree.(Dir) // other trees refuse nothing for its mode
+		switch info, _ := u.tree.Lstat(name); {
+		case info == nil:
+			return err
+		case !info.IsDir():
+			return model.Errorf(model.CodeConflict, "a directory cannot be copied to %s", name).Because("that exists, and is not a directory").
+				Try("remove it, or name another destination")
+		case isLocal && info.Mode()&0o700 != 0o700:
+			_ = local.SetInfo(name, writable{info}, -1, -1) // if that was necessary, its first file reports the error
+		}
+	}
+	h.Name = name
+	u.open = append(u.open, &h)
+	return nil
+}
+
+// writable is a directory in which its owner may do everything.
+type writable struct{ fs.FileInfo }
+
+func (w writable) Mode() fs.FileMode { return w.FileInfo.Mode() | 0o700 }
 
 // leave finishes the directories that do not contain next.
 func (u *unpacker) leave(next string) error {
