@@ -74,7 +74,7 @@ type pendingWrite struct {
 	off    uint64
 	data   []byte // nil when it is not pending any more
 	verf   [8]byte
-	origin store.Origin // of the request that has sent it first
+	origin store.Origin // of the request that has sent it last; none while it has to be sent again
 	owners []string     // of the locks under which it was written
 }
 

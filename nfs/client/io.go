@@ -279,10 +279,17 @@ func (f *File) rewrite(s *openState, w *pendingWrite) (r request, pending bool) 
 	f.mu.Lock()
 	data := w.data
 	f.mu.Unlock()
-	return request{func(o *ops) { encodeWrite(o, s, w.off, data, proto.Unstable) }, func(r *results) error {
+	var origin store.Origin
+	return request{func(o *ops) {
+		encodeWrite(o, s, w.off, data, proto.Unstable)
+		origin = o.origin
+	}, func(r *results) error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		_, err := parseWrite(r, &w.verf)
+		if err == nil {
+			w.origin = origin
+		}
 		return err
 	}}, data != nil
 }

@@ -119,6 +119,9 @@ func (o *ops) getattr(want proto.Bitmap) {
 	want.Encode(&o.e)
 }
 
+// sequenceResult is the length of the result of SEQUENCE.
+const sequenceResult = 16 + 5*4
+
 // results decodes the reply to one COMPOUND, operation by operation.
 type results struct {
 	d *xdr.Decoder
@@ -148,7 +151,7 @@ func (o *ops) finish(rep []byte, parse func(*results) error) error {
 		if err != nil {
 			return err
 		}
-		d.Fixed(16 + 5*4)
+		d.Fixed(sequenceResult)
 	}
 	if parse == nil {
 		return orNil(st)

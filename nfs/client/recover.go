@@ -9,6 +9,7 @@ import (
 
 	"appliance/nfs/lockrange"
 	"appliance/nfs/proto"
+	"appliance/nfs/store"
 )
 
 // awaitRecovery returns the result of recover. That goes on if the caller is killed, because all others need it, too.
@@ -280,17 +281,29 @@ func (c *Client) reclaimFile(f *File) error {
 }
 
 // dropSurvivors drops the first writes that the log of a restarted server has: another host may have overwritten them.
-// Those after a lost one stay, or it would overwrite them.
+// Those after a lost one count as lost, also after the next restart, since it will overwrite them.
 func (c *Client) dropSurvivors(f *File, writes []*pendingWrite) {
-	lost := slices.IndexFunc(writes, func(w *pendingWrite) bool {
-		return c.sendPlain(func(o *ops) { o.sequence(w.origin, w.origin.Slot) }, nil) != nil
-	})
-	if lost >= 0 {
-		writes = writes[:lost]
+	n := 0
+	for n < len(writes) && c.survived(writes[n].origin) {
+		n++
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.dropPending(writes...)
+	f.dropPending(writes[:n]...)
+	for _, w := range writes[n:] {
+		w.origin = store.Origin{}
+	}
+}
+
+// survived reports whether the server has found a request in its log when it started.
+func (c *Client) survived(origin store.Origin) bool {
+	return c.sendPlain(func(o *ops) { o.sequence(origin, origin.Slot) }, func(r *results) error {
+		err := r.next(proto.OpSequence)
+		if err == nil && r.d.Len() > sequenceResult { // the cached reply of a session that still exists
+			return proto.ErrSeqFalseRetry
+		}
+		return err
+	}) == nil
 }
 
 func (c *Client) reclaimLocks(f *File, s *openState, owner string, l *heldLocks) error {

@@ -289,6 +289,85 @@ func TestWriteThatSurvivedACrashIsNotSentAgain(t *testing.T) {
 	})
 }
 
+// content fails unless a file has that data.
+func (r *rig) content(f *nfsclient.File, want string) {
+	r.t.Helper()
+	got := make([]byte, len(want)+1)
+	if n, err := f.Read(never, 0, got); err != nil || string(got[:n]) != want {
+		r.t.Errorf("%q, not %q: %v", got[:n], want, err)
+	}
+}
+
+// lose is a crash that loses a write.
+func (r *rig) lose(f *nfsclient.File, data string) {
+	disk := r.copied()
+	must(r.t, f.Write(never, 0, []byte(data)))
+	r.disk()
+	r.restartWith(disk)
+}
+
+func TestWriteThatWasSentAgainSurvivesTheNextCrash(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		first, next := r.file(r.host("a").Client, "f"), r.file(r.host("b").Client, "f")
+		r.lose(first, "old")
+		r.content(first, "old")
+		must(t, errors.Join(next.Write(never, 0, []byte("new")), next.Commit(never)))
+		r.crash()
+		must(t, first.Commit(never))
+		r.content(next, "new")
+	})
+}
+
+// A server of an older release denies writes that it has. It crashes when it has the first one again, over the second.
+func TestCrashBetweenWritesThatAreSentAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		a := r.host("a")
+		f := r.file(a.Client, "f")
+		must(t, errors.Join(f.Write(never, 0, []byte("older")), f.Write(never, 0, []byte("newer")), mustExport(r).vol.Sync()))
+		sessions, crashed := mustExport(r).vol.Origins(), false
+		a.mu.Lock()
+		a.before = func(request []byte) {
+			if at := bytes.Index(request, sessions[0][:]); at >= 0 && !crashed {
+				request[at]++
+			}
+			if bytes.Contains(request, []byte("newer")) && !crashed {
+				crashed = true
+				_ = mustExport(r).vol.Sync()
+				r.crash()
+			}
+		}
+		a.mu.Unlock()
+		r.crash()
+		must(t, f.Commit(never))
+		r.content(f, "newer")
+	})
+}
+
+// A recovery fails at its end, and begins again with the same server. That has the write, but not on its disk.
+func TestWriteThatWasSentAgainIsKeptUntilItIsDurable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		a := r.host("a")
+		f := r.file(a.Client, "f")
+		disk, failed := r.copied(), false
+		a.mu.Lock()
+		a.before = func(request []byte) {
+			if bytes.HasSuffix(request, []byte{0, 0, 0, proto.OpReclaimComplete, 0, 0, 0, 0}) && !failed {
+				failed, request[len(request)-5] = true, 0
+			}
+		}
+		a.mu.Unlock()
+		r.lose(f, "data")
+		r.content(f, "data")
+		r.disk()
+		r.restartWith(disk)
+		must(t, f.Commit(never))
+		r.content(f, "data")
+	})
+}
+
 // Three hosts change one file in turn, without locks. One of them syncs, and writes a little more before the server crashes.
 func TestChangesOfSeveralHostsKeepTheirOrderInACrash(t *testing.T) {
 	for seed := range uint64(10) {
