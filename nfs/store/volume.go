@@ -319,12 +319,15 @@ func (v *Volume) Done(o Origin) (Ino, bool) {
 	return v.t.Done(o)
 }
 
+// laterRequests is more than the requests of a slot while a write waits for its commit. A number that is further ahead has wrapped.
+const laterRequests = 1 << 18
+
 // Seen reports whether any operation of the request was executed. With orLater, one of a later request in its slot counts, too.
 func (v *Volume) Seen(o Origin, orLater bool) bool {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	s := v.t.origins[o.Session][o.Slot]
-	return s != nil && (s.seq == o.Seq || orLater && int32(s.seq-o.Seq) > 0)
+	return s != nil && (s.seq == o.Seq || orLater && s.seq-o.Seq < laterRequests)
 }
 
 // Origins returns the sessions whose requests are recorded.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -546,5 +547,20 @@ func BenchmarkDurableWrite4k(b *testing.B) {
 			b.Fatal(err)
 		}
 		wait(b, v, lsn)
+	}
+}
+
+// A host may read for weeks, so that the sequence number of a slot has wrapped since its last change.
+func TestChangeOfLongAgoIsNoLaterOne(t *testing.T) {
+	v := open(t, t.TempDir(), Options{})
+	defer v.Close()
+	o := Origin{Session: proto.SessionID{1}, Seq: 1, Index: 2}
+	if _, err := v.Write(create(t, v, "f"), 0, []byte("x"), false, o); err != nil {
+		t.Fatal(err)
+	}
+	for seq, want := range map[uint32]bool{1: true, 2: false, math.MaxUint32: true, 1<<31 + 2: false, 1<<32 - 1<<24: false} {
+		if o.Seq = seq; v.Seen(o, true) != want {
+			t.Errorf("request %d counts as executed: %v", seq, !want)
+		}
 	}
 }
