@@ -220,10 +220,10 @@ func (l *AccessLogs) Read(ctx context.Context, app string, tail int, follow bool
 			if err != nil && ctx.Err() == nil {
 				err = model.Errorf(model.CodeUnavailable, "the access log of node %s is missing", n.Name).Because("%v", err)
 			}
-			feed.CloseWithError(err)
 			if q.follow {
-				fail(err)
+				fail(err) // first: Read returns the cause when the last feed has ended
 			}
+			feed.CloseWithError(err)
 		})
 		sources = append(sources, bufio.NewReaderSize(r, 64<<10))
 	}

@@ -168,9 +168,12 @@ func TestFollowANodeThatFails(t *testing.T) {
 					}
 				})
 			})}}
-		var out strings.Builder
-		if err := l.Read(t.Context(), "", 0, true, &out); model.CodeOf(err) != model.CodeUnavailable || out.String() != "1\n3\n" {
-			t.Errorf("%q, %v", &out, err)
+		for range 300 { // the error and the end of the lines come from different goroutines
+			var out strings.Builder
+			calls = 0
+			if err := l.Read(t.Context(), "", 0, true, &out); model.CodeOf(err) != model.CodeUnavailable || out.String() != "1\n3\n" {
+				t.Fatalf("%q, %v", &out, err)
+			}
 		}
 	})
 }
