@@ -80,6 +80,7 @@ func newExport(name string, v *store.Volume, f volumeFile, o Options, primary *c
 			x.log.Warn("cannot remove a client that has ended", "client", c, "err", err)
 		}
 	}
+	v.KeepOrphans() // until the grace period ends
 	x.oldSess = v.Origins()
 	x.awaited.Store(len(v.Delegations()) > 0)
 	if !x.awaited.Load() { // to abandon a delegation waits for the copies: that is left to sweep

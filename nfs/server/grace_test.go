@@ -489,3 +489,22 @@ func TestDelegationWithoutAClientEnds(t *testing.T) {
 		must(t, err)
 	})
 }
+
+// Two hosts have a removed file open. One of them closes it before the other has returned.
+func TestRemovedFileIsKeptInTheGracePeriod(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		a := r.host("a")
+		f, other := r.file(a.Client, "f"), r.file(r.host("b").Client, "f")
+		must(t, errors.Join(f.Write(never, 0, []byte("data")), f.Commit(never), a.Remove(never, nil, "f")))
+		a.cut()
+		r.crash()
+		must(t, other.Close(never))
+		a.heal()
+		r.content(f, "data")
+		must(t, f.Close(never))
+		if st := mustExport(r).stats(); st.Bytes != 0 {
+			t.Errorf("%d bytes are left", st.Bytes)
+		}
+	})
+}

@@ -35,6 +35,7 @@ type Tree struct {
 	// delegated is true while a client has the volume for itself. It decides when unlinked files are freed,
 	// because only it knows which ones are open.
 	delegated bool
+	orphans   bool // see KeepOrphans
 }
 
 type freed struct {
@@ -207,7 +208,7 @@ func (v *Tree) checkRemove(r *Record) (n *inode, settled uint64, err error) {
 
 // freeUnused frees an inode without links that is not pinned. Called with mu held.
 func (v *Tree) freeUnused(n *inode) error {
-	if v.delegated || !v.unused(n) {
+	if v.delegated || v.orphans || !v.unused(n) {
 		return nil
 	}
 	return v.free(&Record{Op: OpFree, Time: v.now(), Ino: n.Ino})
@@ -456,11 +457,19 @@ func (v *Tree) Unpin(ino Ino) error {
 	return v.freeUnused(n)
 }
 
+// KeepOrphans lets no unlinked inode be freed before FreeOrphans: clients may still reclaim it.
+func (v *Tree) KeepOrphans() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.orphans = true
+}
+
 // FreeOrphans frees inodes that were unlinked but open before a restart, and have not been
 // reclaimed.
 func (v *Tree) FreeOrphans() error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	v.orphans = false
 	for _, n := range v.t.inodes {
 		if n.Nlink == 0 {
 			if err := v.freeUnused(n); err != nil {
