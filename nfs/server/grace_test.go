@@ -508,3 +508,31 @@ func TestRemovedFileIsKeptInTheGracePeriod(t *testing.T) {
 		}
 	})
 }
+
+// A host is cut off in the middle of its recovery, until another one has opened the file and written to it.
+func TestNoWriteIsSentAgainAfterTheGracePeriod(t *testing.T) {
+	atEachRequest(t, func(r *rig, a *host, arm func(func())) {
+		f, written := r.file(a.Client, "f"), make(chan *nfsclient.File, 1)
+		disk := r.copied()
+		must(r.t, f.Write(never, 0, []byte("old")))
+		r.disk()
+		var cut atomic.Bool
+		arm(func() {
+			cut.Store(true)
+			a.cut()
+			defer a.heal()
+			r.disconnect()
+			next := r.file(r.host("b").Client, "f")
+			r.lock(next, nil)
+			must(r.t, errors.Join(next.Write(holder, 0, []byte("new")), next.Commit(holder)))
+			written <- next
+		})
+		r.restartWith(disk)
+		if err := f.Commit(never); err != nil && err != syscall.EIO {
+			r.t.Error(err)
+		}
+		if cut.Load() {
+			r.content(<-written, "new")
+		}
+	})
+}

@@ -38,6 +38,8 @@ func (c *compound) ioState(s proto.Stateid, access uint32) proto.Status {
 		return proto.ErrBadStateid
 	case o.access&access == 0:
 		return proto.ErrOpenMode
+	case access == proto.AccessWrite && !c.client.reclaimed && !x.grace(): // old data, and others may have written since
+		return proto.ErrNoGrace
 	}
 	return proto.OK
 }
