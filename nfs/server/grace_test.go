@@ -536,3 +536,22 @@ func TestNoWriteIsSentAgainAfterTheGracePeriod(t *testing.T) {
 		}
 	})
 }
+
+// The reply to a punch is lost, and the server crashes when another host has filled the hole.
+func TestHoleIsPunchedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		a := r.host("a")
+		f, next := r.file(a.Client, "f"), r.file(r.host("b").Client, "f")
+		must(t, errors.Join(f.Write(never, 0, []byte("old")), f.Commit(never)))
+		resume, punched := a.stall(1), make(chan error, 1) // after its SEEK
+		go func() { punched <- f.Deallocate(never, 0, 3) }()
+		synctest.Wait()
+		a.withoutReply(func() error { resume(); return nil })
+		r.content(next, "\x00\x00\x00")
+		must(t, errors.Join(next.Write(never, 0, []byte("new")), next.Commit(never)))
+		r.crash()
+		must(t, <-punched)
+		r.content(next, "new")
+	})
+}

@@ -154,16 +154,19 @@ func (c *compound) changeRange(change func(ino store.Ino, off, n uint64) (lsn ui
 		return proto.ErrBadXDR
 	}
 	a, st := c.attr()
-	if st == proto.OK {
-		st = c.mayWrite(a, sid)
+	if _, done := c.x.vol.Done(c.currentOrigin()); done || st != proto.OK {
+		return st
 	}
-	if st != proto.OK {
+	if st := c.mayWrite(a, sid); st != proto.OK {
 		return st
 	}
 	defer c.changedData(c.cur)
 	lsn, err := change(c.cur, off, n)
 	for c.x.vol.Mend(err) {
 		lsn, err = change(c.cur, off, n)
+	}
+	if err == nil && lsn != a.Change { // a last record names the request, for a retry after a restart
+		lsn, err = c.x.vol.SetAttr(c.cur, proto.SetAttr{}, c.currentOrigin())
 	}
 	if err != nil {
 		return c.fail(err)
