@@ -34,8 +34,8 @@ type Tree struct {
 
 	// delegated is true while a client has the volume for itself. It decides when unlinked files are freed,
 	// because only it knows which ones are open.
-	delegated bool
-	orphans   bool // see KeepOrphans
+	delegated   bool
+	keepOrphans bool
 }
 
 type freed struct {
@@ -208,7 +208,7 @@ func (v *Tree) checkRemove(r *Record) (n *inode, settled uint64, err error) {
 
 // freeUnused frees an inode without links that is not pinned. Called with mu held.
 func (v *Tree) freeUnused(n *inode) error {
-	if v.delegated || v.orphans || !v.unused(n) {
+	if v.delegated || v.keepOrphans || !v.unused(n) {
 		return nil
 	}
 	return v.free(&Record{Op: OpFree, Time: v.now(), Ino: n.Ino})
@@ -461,7 +461,7 @@ func (v *Tree) Unpin(ino Ino) error {
 func (v *Tree) KeepOrphans() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.orphans = true
+	v.keepOrphans = true
 }
 
 // FreeOrphans frees inodes that were unlinked but open before a restart, and have not been
@@ -469,7 +469,7 @@ func (v *Tree) KeepOrphans() {
 func (v *Tree) FreeOrphans() error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.orphans = false
+	v.keepOrphans = false
 	for _, n := range v.t.inodes {
 		if n.Nlink == 0 {
 			if err := v.freeUnused(n); err != nil {
