@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"log/slog"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -72,14 +73,14 @@ func TestExpiredNodeRenewsItsCertificate(t *testing.T) {
 	master := wire.NewServer(cluster.Keychain(t, "m1", pki.Master), slog.New(slog.DiscardHandler))
 	a, c, _ := gate(t)
 	c.Must(&command.RegisterNode{Node: model.Node{ID: "a1", Name: "a1", Role: model.RoleAgent, Addr: "127.0.0.1", Status: model.NodeDown}, At: time.Now()})
-	renewed := 0
+	var renewed atomic.Int32
 	master.HandleJoin(wire.Answer(func(ctx context.Context, req renewRequest) (renewAnswer, error) {
 		peer, _ := wire.PeerFrom(ctx)
 		n, err := a.mayRenew(ctx, peer, time.Now())
 		if err != nil {
 			return renewAnswer{}, err
 		}
-		renewed++
+		renewed.Add(1)
 		chain, err := cluster.CA.Issue(rand.Reader, time.Now(), req.CSR, pki.Identity{Cluster: cluster.CA.Cluster, ID: n.ID, Name: n.Name, Role: n.Role}, nil)
 		return renewAnswer{Chain: chain}, err
 	}))
@@ -109,7 +110,7 @@ func TestExpiredNodeRenewsItsCertificate(t *testing.T) {
 	}
 	cancel()
 	<-done
-	if keys.Expired(time.Now()) || renewed != 1 {
-		t.Errorf("expired: %v, renewed %d times", keys.Expired(time.Now()), renewed)
+	if keys.Expired(time.Now()) || renewed.Load() != 1 {
+		t.Errorf("expired: %v, renewed %d times", keys.Expired(time.Now()), renewed.Load())
 	}
 }
