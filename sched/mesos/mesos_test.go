@@ -294,9 +294,11 @@ func TestStatusCodes(t *testing.T) {
 func TestDeclineSuppressRevive(t *testing.T) {
 	s := newRig(t).subscribe(protoCodec, wire.FrameworkInfo{}).joined()
 	decline := func(seconds float64) {
+		var all []wire.ID // with one call, or they would return in several events
 		for _, o := range s.offers() {
-			s.call(&wire.Call{Type: wire.CallDecline, Decline: &wire.Decline{OfferIDs: []wire.ID{*o.ID}, Filters: &wire.Filters{RefuseSeconds: &seconds}}})
+			all = append(all, *o.ID)
 		}
+		s.call(&wire.Call{Type: wire.CallDecline, Decline: &wire.Decline{OfferIDs: all, Filters: &wire.Filters{RefuseSeconds: &seconds}}})
 	}
 	decline(0.05)
 	decline(1e9) // the offers return when the filter ends
