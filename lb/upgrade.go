@@ -84,6 +84,9 @@ func relay(a, b net.Conn) (toA int64) {
 		if p, ok := dst.(*proxyproto.Conn); ok {
 			dst = p.Raw() // writing must not wait for a PROXY header
 		}
+		if s, ok := dst.(*slotConn); ok {
+			dst = s.TCPConn // for splice; what was read early belongs to the other direction
+		}
 		n, err := pipe(dst, src)
 		if hc, ok := dst.(halfCloser); ok && err == nil && !failed.Load() && hc.CloseWrite() == nil {
 			_ = dst.SetReadDeadline(time.Now().Add(lingerLimit))
@@ -105,7 +108,7 @@ func relay(a, b net.Conn) (toA int64) {
 // pipe copies until src ends or fails. A deadline of src is renewed as long as bytes move.
 func pipe(dst, src net.Conn) (total int64, err error) {
 	for {
-		n, err := io.Copy(plain(dst), plain(src))
+		n, err := io.Copy(dst, plain(src))
 		if total += n; n == 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
 			return total, err
 		}
@@ -129,7 +132,7 @@ func abort(c net.Conn) {
 	c.Close()
 }
 
-// plain unwraps a TCP connection, so that io.Copy can use splice.
+// plain unwraps a TCP connection, so that io.Copy can use splice. Only its reader may call it.
 func plain(c net.Conn) net.Conn {
 	if s, ok := c.(*slotConn); ok && len(s.early) == 0 {
 		return s.TCPConn
