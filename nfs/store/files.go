@@ -348,9 +348,9 @@ func (fs *files) remove(ino Ino) error {
 	return nil
 }
 
-// sweep deletes data and checksum files without an inode: those were freed shortly before a crash. It leaves the
+// sweep calls drop for the inode of each data file and checksum file, which reports whether it has deleted them. It leaves the
 // rest when ctx ends.
-func (fs *files) sweep(ctx context.Context, owned func(Ino) bool) error {
+func (fs *files) sweep(ctx context.Context, drop func(Ino) bool) error {
 	for _, top := range []string{fs.dir, fs.sumDir} {
 		dirs, err := os.ReadDir(top)
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -365,13 +365,7 @@ func (fs *files) sweep(ctx context.Context, owned func(Ino) bool) error {
 				if ctx.Err() != nil {
 					return nil
 				}
-				ino, err := strconv.ParseUint(n.Name(), 10, 64)
-				if err != nil {
-					continue
-				}
-				if owned(Ino(ino)) {
-					fs.noteFile(Ino(ino))
-				} else if err := fs.remove(Ino(ino)); err != nil {
+				if ino, err := strconv.ParseUint(n.Name(), 10, 64); err == nil && !drop(Ino(ino)) {
 					fs.noteFile(Ino(ino))
 				}
 			}

@@ -229,7 +229,7 @@ func unlockDir(d *os.File) {
 // background makes checkpoints and deletes the data of freed inodes and the old log until the volume is closed.
 func (v *Volume) background(ctx context.Context) {
 	defer close(v.stopped)
-	if err := v.files.sweep(ctx, v.has); err != nil {
+	if err := v.files.sweep(ctx, v.dropUnused); err != nil {
 		v.o.Log.Warn("volume: cannot delete unused data files", "dir", v.dir, "err", err)
 	}
 	tick := time.NewTicker(checkpointPoll)
@@ -275,10 +275,17 @@ func (v *Volume) checkpointDue(since time.Duration) bool {
 // hasRoomFor reports whether so many bytes of log are a small part of the free space.
 func (v *Volume) hasRoomFor(log int64) bool { return v.DiskFree() > 16*uint64(log) }
 
-func (v *Volume) has(ino Ino) bool {
-	v.mu.RLock()
-	defer v.mu.RUnlock()
-	return v.t.inodes[ino] != nil
+// dropUnused has the files of a missing inode deleted, as a crash leaves them. It reports whether they are gone already.
+func (v *Volume) dropUnused(ino Ino) bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if ino >= v.t.nextIno { // under mu: the next file may get this number
+		return v.files.remove(ino) == nil
+	}
+	if v.t.inodes[ino] == nil { // maybe by a record that is not durable yet
+		v.discard(freed{ino, v.t.lsn})
+	}
+	return false
 }
 
 // discard has the data of a freed file deleted when its record is durable. Called with mu held.
