@@ -1,0 +1,59 @@
+package volumes
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"appliance/nfs/copies"
+	"appliance/nfs/rpc"
+	"appliance/nfs/server"
+	"appliance/raft/command"
+	"appliance/raft/command/commandtest"
+	"appliance/raft/model"
+	"appliance/raft/pki"
+	"appliance/raft/wire"
+)
+
+// A master that has started again has only its last snapshot. The primary of that time may not know yet that it was replaced.
+func TestOldPrimaryDoesNotReplaceTheCopyOfARestartedMaster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const id = "data@1"
+		c, dir, oldDir, both := commandtest.New(), t.TempDir(), t.TempDir(), []string{"id-mm1", "id-mm2"}
+		vol := model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: both, Members: both}
+		c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}}, &command.PutVolume{Volume: vol})
+		m := master{Service: storage(t, c, "id-mm2", dir)}
+		if err := errors.Join(m.server.CreateVolume(id, server.VolumeOptions{Mode: 0o777}), os.CopyFS(oldDir, os.DirFS(dir)),
+			m.server.Lead(id, server.Term{Epoch: 1, Handed: true})); err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(m.write(t, &vol, "f", []byte("acknowledged")), m.server.Close()); err != nil {
+			t.Fatal(err)
+		}
+		v := storage(t, c, "id-mm2", dir)
+		v.Sync = func(context.Context) error { return errors.New("no leader") }
+		dial := func(context.Context, string) (net.Conn, error) {
+			out, in := net.Pipe()
+			go v.ServeCopy(in, wire.Peer{Identity: pki.Identity{ID: "id-mm1"}})
+			return out, errors.Join(rpc.WriteHello(out, id), rpc.ReadHelloReply(out))
+		}
+		old, err := server.Open(oldDir, server.Options{Reserve: 1 << 20, Copies: func(string) copies.Config {
+			return copies.Config{Dial: dial, Record: func(context.Context, []string) error { return errors.New("no leader") }}
+		}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer old.Close()
+		if err := old.Lead(id, server.Term{InSync: both[1:], Wanted: both[1:]}); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		if at, err := v.server.Position(t.Context(), id, ""); err != nil || at.LSN == 0 {
+			t.Errorf("the copy is at %+v, %v", at, err)
+		}
+	})
+}
