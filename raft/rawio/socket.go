@@ -67,7 +67,11 @@ func unpolled(fd uintptr) (*os.File, error) {
 }
 
 func (s *socket) Close() error {
-	return asNet(errors.Join(s.file.Close(), s.in.file.Close(), s.out.file.Close(), s.next.file.Close()))
+	err := s.file.Close()
+	if !errors.Is(err, os.ErrClosed) { // otherwise each of two calls at once could fail
+		err = errors.Join(err, s.in.file.Close(), s.out.file.Close(), s.next.file.Close())
+	}
+	return asNet(err)
 }
 
 func (s *socket) SetDeadline(t time.Time) error {
