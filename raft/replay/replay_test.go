@@ -18,7 +18,10 @@ func same(h History) bool {
 }
 
 func TestNondeterminismIsFound(t *testing.T) {
-	left, set := 0, map[string]int{"a": 1, "b": 2, "c": 3}
+	left, set := 0, map[int]bool{}
+	for i := range 100 { // a small map has the same order in most runs
+		set[i] = true
+	}
 	for name, tt := range map[string]struct {
 		history History
 		same    bool
