@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"reflect"
 	"slices"
 	"strings"
@@ -299,6 +300,34 @@ func TestEngineForgetsNoConnection(t *testing.T) {
 	if code, _ := in.get(t, "/"); code != 200 {
 		t.Errorf("then %d", code)
 	}
+}
+
+// On a busy node a client may be gone before its request is looked at.
+func TestClientLeavesBeforeItsRequestBegins(t *testing.T) {
+	var proxy atomic.Pointer[Proxy]
+	ended := make(chan struct{})
+	in := startIngress(t, Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer close(ended)
+		<-r.Context().Done()
+		proxy.Load().ServeHTTP(w, r)
+	})})
+	proxy.Store(in.Proxy)
+	in.Trust([]netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")}) // the engine leaves such clients to Handler
+	b, _ := backend(t, "a", func(_ http.ResponseWriter, r *http.Request) {
+		select {
+		case <-r.Context().Done():
+		case <-time.After(10 * time.Second):
+			t.Error("the backend still works on the request")
+		}
+	})
+	in.route(t, Options{}, b)
+	c, err := net.Dial("tcp", in.addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, _ = io.WriteString(c, "GET / HTTP/1.1\r\nHost: app\r\n\r\n")
+	c.Close()
+	<-ended
 }
 
 // Clients of a crowded worker move to others between their requests.

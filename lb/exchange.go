@@ -72,11 +72,10 @@ func (f *failure) gone(ctx context.Context, t *target) bool {
 }
 
 func (x *exchange) serve() {
-	if x.r.Context().Err() != nil {
+	if ctx := x.r.Context(); ctx.Err() != nil && !slotIn(ctx).hungUp() {
 		// If sender.stop interrupts a body that has just ended, net/http treats the
-		// connection as closed and cancels the context of all its later requests. If
-		// it is really closed, writing the response fails.
-		x.r = x.r.WithContext(context.WithoutCancel(x.r.Context()))
+		// connection as closed and cancels the context of all its later requests.
+		x.r = x.r.WithContext(context.WithoutCancel(ctx))
 	}
 	x.from = x.p.visitorOf(x.r)
 	if x.r.Method == http.MethodConnect {

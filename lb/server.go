@@ -16,6 +16,8 @@ import (
 
 	"appliance/raft/shortage"
 	"appliance/raft/sleep"
+
+	"golang.org/x/sys/unix"
 )
 
 // Limits on clients.
@@ -235,6 +237,21 @@ func (c *slotConn) local() netip.Addr {
 	}
 	addr, _ := c.LocalAddr().(*net.TCPAddr)
 	return addr.AddrPort().Addr().Unmap()
+}
+
+// hungUp reports whether the client has closed its side of the connection. c may be nil.
+func (c *slotConn) hungUp() bool {
+	if c == nil {
+		return false
+	}
+	events := []unix.PollFd{{Events: unix.POLLRDHUP}}
+	if raw, err := c.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { // after an error the request goes on, and writing its response tells
+			events[0].Fd = int32(fd)
+			_, _ = unix.Poll(events, 0)
+		})
+	}
+	return events[0].Revents != 0
 }
 
 func (c *slotConn) Read(p []byte) (int, error) {
