@@ -119,7 +119,7 @@ func (o *ops) getattr(want proto.Bitmap) {
 	want.Encode(&o.e)
 }
 
-// sequenceResult is the length of the result of SEQUENCE.
+// sequenceResult is the length in bytes of the result of SEQUENCE (RFC 8881 section 18.46.2).
 const sequenceResult = 16 + 5*4
 
 // results decodes the reply to one COMPOUND, operation by operation.

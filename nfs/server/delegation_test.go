@@ -160,6 +160,13 @@ func (h *host) take() {
 	h.r.t.Fatal("the host does not get the volume for itself")
 }
 
+// intercept has before called with each request of the host, before the server gets it. nil ends that.
+func (h *host) intercept(before func(request []byte)) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.before = before
+}
+
 func (h *host) cut() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -927,13 +934,11 @@ func TestLostReplyToAReturn(t *testing.T) {
 		f := r.file(a.Client, "f")
 		r.lock(f, nil)
 		var once sync.Once
-		a.mu.Lock()
-		a.before = func(request []byte) {
+		a.intercept(func(request []byte) {
 			if call, err := rpc.DecodeCall(xdr.NewDecoder(request[min(rpc.MarkLen, len(request)):])); err == nil && call.Prog == rpc.DelegationProgram && call.Proc == proto.ProcReturn {
 				once.Do(func() { a.deaf.Store(true) })
 			}
-		}
-		a.mu.Unlock()
+		})
 		g := r.file(r.client("b"), "f")
 		time.Sleep(time.Second)
 		if !a.deaf.Load() {

@@ -97,9 +97,7 @@ func TestLocksAfterASlowReclaimSurvive(t *testing.T) {
 		})
 		a.heal()
 		f := r.file(a.Client, "g")
-		a.mu.Lock()
-		a.before = nil
-		a.mu.Unlock()
+		a.intercept(nil)
 		time.Sleep(4 * time.Second)
 		r.lock(f, nil)
 		r.crash()
@@ -200,9 +198,7 @@ func TestReleasedLockIsNotReclaimed(t *testing.T) {
 				r.lock(f, nil)
 				released := a.withoutReply(func() error { return release(f) })
 				must(t, next.Lock(never, "o", readLock))
-				a.mu.Lock()
-				a.before = func([]byte) { time.Sleep(300 * time.Millisecond) } // it has not repeated its request when b returns
-				a.mu.Unlock()
+				a.intercept(func([]byte) { time.Sleep(300 * time.Millisecond) }) // it has not repeated its request when b returns
 				b.cut()
 				r.crash()
 				for st := (Stats{}); st.Opens == 0; st = mustExport(r).stats() {
@@ -327,8 +323,7 @@ func TestCrashBetweenWritesThatAreSentAgain(t *testing.T) {
 		f := r.file(a.Client, "f")
 		must(t, errors.Join(f.Write(never, 0, []byte("older")), f.Write(never, 0, []byte("newer")), mustExport(r).vol.Sync()))
 		sessions, crashed := mustExport(r).vol.Origins(), false
-		a.mu.Lock()
-		a.before = func(request []byte) {
+		a.intercept(func(request []byte) {
 			if at := bytes.Index(request, sessions[0][:]); at >= 0 && !crashed {
 				request[at]++
 			}
@@ -337,8 +332,7 @@ func TestCrashBetweenWritesThatAreSentAgain(t *testing.T) {
 				_ = mustExport(r).vol.Sync()
 				r.crash()
 			}
-		}
-		a.mu.Unlock()
+		})
 		r.crash()
 		must(t, f.Commit(never))
 		r.content(f, "newer")
@@ -352,13 +346,11 @@ func TestWriteThatWasSentAgainIsKeptUntilItIsDurable(t *testing.T) {
 		a := r.host("a")
 		f := r.file(a.Client, "f")
 		disk, failed := r.copied(), false
-		a.mu.Lock()
-		a.before = func(request []byte) {
+		a.intercept(func(request []byte) {
 			if bytes.HasSuffix(request, []byte{0, 0, 0, proto.OpReclaimComplete, 0, 0, 0, 0}) && !failed {
 				failed, request[len(request)-5] = true, 0
 			}
-		}
-		a.mu.Unlock()
+		})
 		r.lose(f, "data")
 		r.content(f, "data")
 		r.disk()
@@ -462,9 +454,7 @@ func TestLastUserMayFinishItsRecovery(t *testing.T) {
 		a.cut()
 		must(t, f.Write(never, 0, []byte("data")))
 		r.crash()
-		a.mu.Lock()
-		a.before = func([]byte) { time.Sleep(300 * time.Millisecond) }
-		a.mu.Unlock()
+		a.intercept(func([]byte) { time.Sleep(300 * time.Millisecond) })
 		a.heal()
 		for mustExport(r).stats().Clients == 0 {
 			time.Sleep(time.Millisecond)

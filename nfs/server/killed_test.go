@@ -16,13 +16,11 @@ import (
 func (h *host) stall(n int64) (resume func() bool) {
 	var seen atomic.Int64
 	free := make(chan struct{})
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.before = func([]byte) {
+	h.intercept(func([]byte) {
 		if seen.Add(1) > n {
 			<-free
 		}
-	}
+	})
 	return func() bool {
 		close(free)
 		return seen.Load() > n

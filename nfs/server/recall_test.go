@@ -120,9 +120,7 @@ func TestLockLostWhileTakingTheVolume(t *testing.T) {
 				r.file(a.Client, fmt.Sprint(i))
 			}
 			var once sync.Once
-			a.mu.Lock()
-			a.before = func([]byte) { once.Do(a.cut) } // the reply is late
-			a.mu.Unlock()
+			a.intercept(func([]byte) { once.Do(a.cut) }) // the reply is late
 			a.Take()
 			time.Sleep(11 * time.Second)
 			b := r.host("b")
@@ -150,16 +148,14 @@ func TestCrashAfterTheTableKeepsLocks(t *testing.T) {
 		f := r.file(a.Client, "f")
 		r.lock(f, nil)
 		asked := 0
-		a.mu.Lock()
-		a.before = func([]byte) {
+		a.intercept(func([]byte) {
 			if d := mustExport(r).delegation.Load(); d != nil && asked >= 0 {
 				if asked += proto.MaxTablePart; asked >= len(d.table) {
 					asked = -1
 					a.cut() // the reply is late
 				}
 			}
-		}
-		a.mu.Unlock()
+		})
 		a.Take()
 		synctest.Wait()
 		r.crash()
@@ -183,9 +179,7 @@ func TestRequestAfterTheVolumeWasLostInClose(t *testing.T) {
 		x.mu.Lock()
 		x.endDelegation(x.delegation.Load(), true)
 		x.mu.Unlock()
-		a.mu.Lock()
-		a.before = func([]byte) { time.Sleep(time.Millisecond) }
-		a.mu.Unlock()
+		a.intercept(func([]byte) { time.Sleep(time.Millisecond) })
 		a.heal()
 		if err := f.Commit(never); err == nil {
 			t.Error("data that no server has was committed")

@@ -242,9 +242,7 @@ func TestReplyToAKilledCaller(t *testing.T) {
 		must(r.t, err)
 		link, err := a.Make(never, nil, "link", nfsclient.Node{Kind: proto.Lnk, Target: "f"}, proto.SetAttr{})
 		must(r.t, err)
-		a.mu.Lock()
-		a.before = func([]byte) { time.Sleep(time.Second) }
-		a.mu.Unlock()
+		a.intercept(func([]byte) { time.Sleep(time.Second) })
 		for name, request := range map[string]func(nfsclient.Caller) error{
 			"getattr":  func(by nfsclient.Caller) error { _, err := a.Getattr(by, file.FH); return err },
 			"statfs":   func(by nfsclient.Caller) error { _, err := a.Statfs(by); return err },
@@ -269,9 +267,7 @@ func TestReplyToAKilledCaller(t *testing.T) {
 			}
 			time.Sleep(2 * time.Second)
 		}
-		a.mu.Lock()
-		a.before = nil
-		a.mu.Unlock()
+		a.intercept(nil)
 	})
 }
 

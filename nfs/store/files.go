@@ -348,8 +348,8 @@ func (fs *files) remove(ino Ino) error {
 	return nil
 }
 
-// sweep calls drop for the inode of each data file and checksum file, which reports whether it has deleted them. It leaves the
-// rest when ctx ends.
+// sweep calls drop with the inode of each data file and checksum file, until ctx ends. drop reports whether it has deleted
+// the files of that inode.
 func (fs *files) sweep(ctx context.Context, drop func(Ino) bool) error {
 	for _, top := range []string{fs.dir, fs.sumDir} {
 		dirs, err := os.ReadDir(top)
