@@ -162,6 +162,9 @@ func (s *sender) run() error {
 	if s.answered.Load() {
 		_ = s.u.SetReadDeadline(time.Time{})
 	}
+	if s.x.r.Context().Err() != nil { // these may have replaced the deadline that ends the request
+		_ = s.u.SetReadDeadline(time.Unix(1, 0))
+	}
 	return nil
 }
 

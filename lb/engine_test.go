@@ -14,6 +14,7 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"reflect"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -329,6 +330,45 @@ func TestClientLeavesBeforeItsRequestBegins(t *testing.T) {
 	c.Close()
 	<-ended
 }
+
+// lastRead calls a function before it says that a body has ended.
+type lastRead func()
+
+func (f lastRead) Read([]byte) (int, error) { f(); return 0, io.EOF }
+
+// The end of an upload sets the time limit for the response, and must not undo that of a client that has left.
+func TestClientLeavesAsItsUploadEnds(t *testing.T) {
+	in := startIngress(t, Server{})
+	uploaded := make(chan struct{})
+	b, _ := backend(t, "a", func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		uploaded <- struct{}{}
+		select {
+		case <-r.Context().Done():
+		case <-time.After(10 * time.Second):
+			t.Error("the backend still works on the request")
+		}
+	})
+	in.route(t, Options{}, b)
+	for i := 0; i < 300 && !t.Failed(); i++ {
+		ctx, leave := context.WithCancel(t.Context())
+		r := httptest.NewRequestWithContext(ctx, "POST", "/", io.MultiReader(bytes.NewReader(make([]byte, replayLimit+1)), lastRead(func() {
+			<-uploaded
+			leave()
+			runtime.Gosched()
+		})))
+		r.Host, r.ContentLength = "app", replayLimit+1
+		func() {
+			defer func() { _ = recover() }() // http.ErrAbortHandler
+			in.ServeHTTP(withDeadlines{httptest.NewRecorder()}, r)
+		}()
+		leave()
+	}
+}
+
+type withDeadlines struct{ http.ResponseWriter }
+
+func (withDeadlines) SetReadDeadline(time.Time) error { return nil }
 
 // Clients of a crowded worker move to others between their requests.
 func TestEngineUsesAllWorkers(t *testing.T) {
