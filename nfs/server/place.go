@@ -39,7 +39,7 @@ const freezeTime = 3 * time.Second
 const reopenTime = 5 * time.Second
 
 // errBusy: the primary tries again.
-var errBusy = errors.New("this node serves the volume, or another primary is being chosen")
+var errBusy = errors.New("this node serves the volume, or another primary is chosen")
 
 // place returns that of a volume. Called with mu held.
 func (s *Server) place(name string) *place {
@@ -207,7 +207,8 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 	defer c.Close()
 	s.mu.Lock()
 	p := s.place(name)
-	if p.serving || time.Now().Before(p.frozen) && (p.silenced == peer || p.silenced == "") {
+	replaced := s.o.Leads != nil && !s.o.Leads(name, peer) // under the lock: else it could come after the next one
+	if replaced || p.serving || time.Now().Before(p.frozen) && (p.silenced == peer || p.silenced == "") {
 		s.mu.Unlock()
 		return errBusy
 	}

@@ -64,6 +64,8 @@ type Options struct {
 	// Copies returns what the primary of a volume needs to keep copies of it. Then a volume is served after
 	// Lead only. nil: all volumes are served from the start, and have no copies.
 	Copies func(volume string) copies.Config
+	// Leads returns whether a node is a volume's primary, and so may change this node's copy; nil: any may. It must not block.
+	Leads func(volume, node string) bool
 	// Blocks is store.Options.Others for every volume; nil: there are no other copies.
 	Blocks func(volume string, ino store.Ino, block uint64) iter.Seq[store.Block]
 	// Delegate returns whether a client may have a volume for itself. Every node that may serve the volume later

@@ -286,9 +286,9 @@ func (v *Service) ServeCopy(c net.Conn, p wire.Peer) {
 		_ = rpc.WriteHelloReply(c, errors.New("this master has no current state yet"))
 		return
 	}
-	if vol := identified(v.Store.Snapshot(), identity); vol == nil || vol.Primary != p.ID {
+	if !v.leads(identity, p.ID) {
 		v.sync(context.Background())
-		if vol = identified(v.Store.Snapshot(), identity); vol == nil || vol.Primary != p.ID {
+		if !v.leads(identity, p.ID) {
 			_ = rpc.WriteHelloReply(c, errors.New("you do not serve this volume"))
 			return
 		}
@@ -300,6 +300,12 @@ func (v *Service) ServeCopy(c net.Conn, p wire.Peer) {
 	if err := v.server.Receive(c, p.ID, identity); err != nil {
 		v.Log.Debug("the connection of a volume's primary has ended", "volume", identity, "peer", p.Name, "err", err)
 	}
+}
+
+// leads implements server.Options.Leads.
+func (v *Service) leads(identity, node string) bool {
+	vol := identified(v.Store.Snapshot(), identity)
+	return vol != nil && vol.Primary == node
 }
 
 // copies implements server.Options.Copies.

@@ -158,7 +158,7 @@ func storage(t *testing.T, c *commandtest.Cluster, id, dir string) *Service {
 		Sync: func(context.Context) error { return nil }, Lost: func(string) bool { return false }, CutFrom: func(string) []string { return nil },
 		Leader: func() string { return id }}}
 	var err error
-	if v.server, err = server.Open(dir, server.Options{Reserve: 1 << 20, Authorize: v.authorize, Users: v.users, Copies: v.copies, Blocks: v.blocks}); err != nil {
+	if v.server, err = server.Open(dir, server.Options{Reserve: 1 << 20, Authorize: v.authorize, Users: v.users, Copies: v.copies, Leads: v.leads, Blocks: v.blocks}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { v.server.Close() })
