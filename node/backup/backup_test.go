@@ -413,6 +413,39 @@ func TestRestoreWithoutAnAnswerKeepsTheVolumes(t *testing.T) {
 	}
 }
 
+type proposeFunc func(context.Context, command.Command) (command.Result, error)
+
+func (f proposeFunc) Propose(ctx context.Context, c command.Command) (command.Result, error) {
+	return f(ctx, c)
+}
+
+// If the first answer is lost and was long, a retry gets an error in its place. That is no refusal.
+func TestRestoreWithATrimmedAnswerKeepsTheVolumes(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	lost, next := newMaster(t, "lost"), newMaster(t, "next")
+	const count = 20
+	for i := range count {
+		lost.volume(t, fmt.Sprint("shop", i), "first")
+	}
+	lost.create(t, at, 0)
+	next.Proposer = proposeFunc(func(ctx context.Context, c command.Command) (command.Result, error) {
+		res, err := next.Cluster.Propose(ctx, c)
+		if brief, ok := res.Trim().(command.Result); ok {
+			res = brief
+		}
+		return res, err
+	})
+	if _, err := next.Restore(t.Context(), at, "", quiet); err == nil || !strings.Contains(err.Error(), "took effect") {
+		t.Errorf("the error is %v", err)
+	}
+	if got := state.Volumes.Count(next.Cluster.Store.Snapshot()); got != count {
+		t.Fatalf("%d of %d volumes are left", got, count)
+	}
+	if got := next.content(t, "shop0"); got != "first" {
+		t.Errorf("the volume has %q", got)
+	}
+}
+
 // What cannot be read is named, and the rest is there for those who ask for it.
 func TestBackupWithoutAPart(t *testing.T) {
 	at := Place{Repository: t.TempDir(), Password: "correct horse"}

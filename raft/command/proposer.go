@@ -9,9 +9,9 @@ type Proposer interface {
 	Propose(ctx context.Context, c Command) (Result, error)
 }
 
-// Unsure reports whether a command that Do has proposed may still take effect after an error: nobody has refused it, but
-// the answer may be lost.
-func Unsure(res Result, err error) bool { return err != nil && res.Err == nil }
+// Unsure reports whether a command that Do has proposed may have taken effect, or still may, after an error: nobody has
+// refused it, but the answer may be lost.
+func Unsure(res Result, err error) bool { return err != nil && (res.Err == nil || res.Trimmed()) }
 
 // Do proposes a command and returns a refusal as an error.
 func Do(ctx context.Context, p Proposer, c Command) (Result, error) {
