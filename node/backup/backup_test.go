@@ -446,6 +446,34 @@ func TestRestoreWithATrimmedAnswerKeepsTheVolumes(t *testing.T) {
 	}
 }
 
+// The store hashes a file only when it first opens it, and a restore refuses a part of an image that has changed since.
+func TestImageThatIsDamagedOnTheDiskIsNotCopied(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	m := newMaster(t, "m")
+	layer := m.image(t, "web", "layer")[0]
+	content, err := m.Received.Open(layer)
+	if err != nil {
+		t.Fatal(err)
+	}
+	path := content.ReadSeekCloser.(*os.File).Name()
+	if err := errors.Join(content.Close(), os.Chmod(path, 0o600), os.WriteFile(path, []byte("lazer"), 0o600), os.Chtimes(path, time.Time{}, content.Modified)); err != nil {
+		t.Fatal(err)
+	}
+	if b, err := m.Create(t.Context(), at, 0, quiet); err != nil || !slices.Equal(b.Missing, []string{imageDir + string(layer)}) {
+		t.Errorf("%+v %v", b, err)
+	}
+	if _, err := m.Received.Stat(layer); err == nil {
+		t.Error("the damaged copy stays, so no other master replaces it")
+	}
+	if _, err := m.Received.Put(layer, strings.NewReader("layer")); err != nil {
+		t.Fatal(err)
+	}
+	m.create(t, at, 0)
+	if _, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil {
+		t.Errorf("after the repair: %v", err)
+	}
+}
+
 // What cannot be read is named, and the rest is there for those who ask for it.
 func TestBackupWithoutAPart(t *testing.T) {
 	at := Place{Repository: t.TempDir(), Password: "correct horse"}

@@ -17,6 +17,7 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/model"
 	"appliance/raft/state"
+	"appliance/registry/blob"
 	"appliance/registry/ref"
 )
 
@@ -147,20 +148,27 @@ func (w *writer) images(ctx context.Context, earlier map[string]restic.File) err
 			w.files[name] = f
 			continue
 		}
-		err := w.put(ctx, name, func(to io.Writer) error {
-			content, err := w.Images.Open(ctx, d)
-			if err != nil {
-				return err
-			}
-			defer content.Close()
-			_, err = io.Copy(to, content)
-			return err
-		})
+		err := w.put(ctx, name, func(to io.Writer) error { return w.copyBlob(ctx, d, to) })
 		if err := w.tolerate(ctx, name, err); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// copyBlob writes a part of an image, and fails if that is damaged. The store does not notice damage after its first look.
+func (w *writer) copyBlob(ctx context.Context, d ref.Digest, to io.Writer) error {
+	content, err := w.Images.Open(ctx, d)
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	sum := d.Hash()
+	if _, err := io.Copy(io.MultiWriter(to, sum), content); err != nil || ref.FromHash(sum) == d {
+		return err
+	}
+	_ = w.Received.Verify(d) // deletes this master's copy, so that the next backup gets that of another
+	return blob.ErrCorrupt
 }
 
 // imageBlobs returns the digests of everything in the registry: manifests, configurations, layers.
