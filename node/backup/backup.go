@@ -139,11 +139,19 @@ func backups(ctx context.Context, repo *restic.Repository) ([]restic.Snapshot, e
 	return slices.DeleteFunc(all, func(s restic.Snapshot) bool { return origin(s) == "" }), err
 }
 
-// own returns the backups of this cluster, the oldest first.
+// clockSkew is by how much clocks may differ, or be set back, without being wrong.
+const clockSkew = time.Minute
+
+// own returns the backups of this cluster, the oldest first. Those whose time has not come yet count as the oldest: a clock
+// is or was wrong, and they must not take the place of the backups that are made until then.
 func (s *Service) own(ctx context.Context, repo *restic.Repository) ([]restic.Snapshot, error) {
 	all, err := backups(ctx, repo)
 	snap := s.Store.Snapshot()
-	return slices.DeleteFunc(all, func(b restic.Snapshot) bool { return state.Clusters.Get(snap, origin(b)) == nil }), err
+	all = slices.DeleteFunc(all, func(b restic.Snapshot) bool { return state.Clusters.Get(snap, origin(b)) == nil })
+	if i := slices.IndexFunc(all, func(b restic.Snapshot) bool { return time.Until(b.Time) > clockSkew }); i > 0 {
+		all = slices.Concat(all[i:], all[:i])
+	}
+	return all, err
 }
 
 // lastComplete returns the index of the newest backup that lacks nothing and has none of these volumes damaged, or -1.

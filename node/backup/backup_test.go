@@ -745,6 +745,30 @@ func TestOldBackupsAreDeleted(t *testing.T) {
 	left(third, create(1, "volumes/away"))
 }
 
+// A master has made a backup while its clock was far ahead.
+func TestBackupFromTheFutureDisplacesNoNewOne(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	m := newMaster(t, "m")
+	m.create(t, at, 0)
+	repo, err := at.open(t.Context(), quiet)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer repo.Close()
+	all, err := repo.Snapshots(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	all[0].Time = all[0].Time.AddDate(1, 0, 0)
+	if _, err := repo.Commit(t.Context(), all[0]); err != nil {
+		t.Fatal(err)
+	}
+	last := m.create(t, at, 1)
+	if got := m.listed(t, at); !slices.Equal(got, []string{last}) {
+		t.Errorf("there are %v, want %s", got, last)
+	}
+}
+
 // damage changes the file of a volume on the disk.
 func (m *master) damage(t *testing.T, volume string) {
 	t.Helper()
