@@ -474,6 +474,33 @@ func TestImageThatIsDamagedOnTheDiskIsNotCopied(t *testing.T) {
 	}
 }
 
+// Only the master that restores has the keys of the backup, and it may not be the leader. The restore cannot be repeated.
+func TestRestoreThatEndsAtItsEntryLeavesNoForeignKey(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	lost := newMaster(t, "lost")
+	lost.secret(t, "pw", "hunter2")
+	lost.create(t, at, 0)
+	for _, answered := range []bool{true, false} {
+		next := newMaster(t, "next")
+		ctx, interrupt := context.WithCancel(t.Context())
+		defer interrupt()
+		next.Proposer = proposeFunc(func(ctx context.Context, c command.Command) (command.Result, error) {
+			if _, last := c.(*command.Batch); last {
+				defer interrupt()
+			}
+			return next.Cluster.Propose(ctx, c)
+		})
+		if !answered {
+			next.Proposer = unanswered{next.Proposer}
+		}
+		_, err := next.Restore(ctx, at, "", quiet)
+		snap := next.Cluster.Store.Snapshot()
+		if foreign, _ := lost.secrets.SealKeys(snap); len(foreign) > 0 || state.Secrets.Get(snap, "pw") == nil {
+			t.Errorf("answered %v: other masters cannot read the secret: %v", answered, err)
+		}
+	}
+}
+
 // What cannot be read is named, and the rest is there for those who ask for it.
 func TestBackupWithoutAPart(t *testing.T) {
 	at := Place{Repository: t.TempDir(), Password: "correct horse"}

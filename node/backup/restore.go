@@ -188,6 +188,7 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 		for _, v := range volumes {
 			r.Volumes.DiscardLater(v)
 		}
+		_ = r.reseal(ctx) // in case the entry is stored; err says more
 		return err
 	}
 	if err != nil {
@@ -199,10 +200,21 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 	out.Apps, out.Tokens, out.VIP = state.Apps.Count(then), state.APITokens.Count(then), command.OtherVIP(r.Store.Snapshot(), then)
 	out.Frozen = frozenIn(then, out.Volumes)
 	// Parts that were here for more than an hour before the state named them may be gone.
-	if err := errors.Join(r.images(ctx), r.Keys.ResealAll(ctx)); err != nil {
+	if err := errors.Join(r.reseal(ctx), r.images(ctx)); err != nil {
 		return model.Errorf(model.CodeUnavailable, "the cluster was restored, but not completely").Because("%v", err).Try("see what is missing: appliance doctor")
 	}
 	return nil
+}
+
+// resealTime limits reseal.
+const resealTime = time.Minute
+
+// reseal gives the restored secrets this cluster's key, also after an interruption: no other master has that of the backup.
+func (r *reader) reseal(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resealTime)
+	defer cancel()
+	_ = r.Sync(ctx) // without an answer, this master may not have the entry yet
+	return r.Keys.ResealAll(ctx)
 }
 
 // discard deletes a volume of a restore that has failed. If the state was refused, the same entry has added it anyway.
