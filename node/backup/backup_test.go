@@ -1130,6 +1130,32 @@ func TestRestoreThatIsRefusedAtItsEndLeavesNoVolume(t *testing.T) {
 	}
 }
 
+// Only another restore would delete the pieces of the state.
+func TestRestoreThatFailsLeavesNoStagedState(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	newMaster(t, "lost").create(t, at, 0)
+	for _, refused := range []bool{true, false} {
+		next := newMaster(t, "next")
+		ctx, interrupt := context.WithCancel(t.Context())
+		defer interrupt()
+		next.Proposer = proposeFunc(func(ctx context.Context, c command.Command) (command.Result, error) {
+			res, err := next.Cluster.Propose(ctx, c)
+			switch _, staged := c.(*command.StageRestore); {
+			case staged && refused:
+				next.Must(&command.KVTxn{Ops: []command.KVOp{{Verb: "set", Key: "meanwhile"}}})
+			case staged:
+				interrupt()
+				return command.Result{}, ctx.Err()
+			}
+			return res, err
+		})
+		_, err := next.Restore(ctx, at, "", quiet)
+		if left := state.Staged.Count(next.Cluster.Store.Snapshot()); err == nil || left > 0 {
+			t.Errorf("refused %v: %d pieces are left after %v", refused, left, err)
+		}
+	}
+}
+
 func TestFullMasterIsNoFullRepository(t *testing.T) {
 	at := Place{Repository: t.TempDir(), Password: "correct horse"}
 	lost, next := newMaster(t, "lost"), newMaster(t, "next")

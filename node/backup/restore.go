@@ -374,6 +374,11 @@ func (r *reader) commit(ctx context.Context, head archive.Header, then *state.St
 		}
 	}
 	id := pki.ShortID()
+	defer func() {
+		if err != nil && !unsure { // an entry that is on its way needs the pieces
+			r.unstage(ctx, id)
+		}
+	}()
 	if err := command.PrepareRestore(ctx, r.Proposer, id, head, then, true, time.Now().UTC()); err != nil {
 		return false, err
 	}
@@ -393,4 +398,13 @@ func (r *reader) commit(ctx context.Context, head archive.Header, then *state.St
 		return command.Unsure(res, err), err
 	}
 	return false, res.Refusal()
+}
+
+// unstage deletes the pieces of the state that a restore has stored before it has failed.
+func (r *reader) unstage(ctx context.Context, id string) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recordTime)
+	defer cancel()
+	if _, err := command.Do(ctx, r.Proposer, &command.EndRestore{ID: id, At: time.Now().UTC()}); err != nil {
+		r.Log.Warn("pieces of a failed restore stay in the state until the next one", "err", err)
+	}
 }
