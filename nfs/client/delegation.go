@@ -585,7 +585,7 @@ func (c *Client) awaitShared(by Caller, d *delegation) error {
 }
 
 // settle makes the removal, replacement or truncation of a file durable if the file was synced. SQLite commits
-// in this way: it syncs its journal, and later removes or truncates it.
+// in this way: it syncs its journal, and later removes or truncates it. It returns EIO if the volume is lost meanwhile.
 func (d *delegation) settle(by Caller, inos ...store.Ino) error {
 	var synced bool
 	for _, ino := range inos {
@@ -598,7 +598,10 @@ func (d *delegation) settle(by Caller, inos ...store.Ino) error {
 	if !synced {
 		return nil
 	}
-	return d.flush(by)
+	if err := d.flush(by); err != errLost {
+		return err
+	}
+	return syscall.EIO // not to be repeated: the server may have made the change, and the name may be another host's file now
 }
 
 // freed forgets the disk space of a file that does not exist any more.

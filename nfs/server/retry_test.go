@@ -1,0 +1,47 @@
+package server
+
+import (
+	"errors"
+	"syscall"
+	"testing"
+
+	"appliance/nfs/proto"
+)
+
+// unanswered is withoutReply, after which the host is cut off. The request is repeated when it has been healed.
+func (h *host) unanswered(request func() error) <-chan error {
+	result := h.withoutReply(request)
+	h.cut()
+	h.r.disconnect()
+	return result
+}
+
+// The removal, replacement or truncation of a synced file waits for the server, which has made it. Then its host loses the
+// volume, and another one writes a file with that name.
+func TestChangeOfALostDelegationIsNotRepeated(t *testing.T) {
+	for name, change := range map[string]func(a *host) error{
+		"remove": func(a *host) error { return a.Remove(never, nil, "f") },
+		"rename": func(a *host) error { return a.Rename(never, nil, "f", nil, "g") },
+		"truncate": func(a *host) error {
+			_, _, err := a.Create(never, nil, "f", proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}, false, [8]byte{})
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			alone(t, func(r *rig, a *host) {
+				f := r.file(a.Client, "f")
+				must(t, errors.Join(f.Write(never, 0, []byte("old")), f.Commit(never), f.Close(never)))
+				changed := a.unanswered(func() error { return change(a) })
+				b := r.host("b")
+				next := r.file(b.Client, "f")
+				r.content(next, "")
+				must(r.t, errors.Join(next.Write(never, 0, []byte("new")), next.Commit(never)))
+				a.heal()
+				if err := <-changed; err != syscall.EIO {
+					r.t.Errorf("the host cannot know the result, but has %v", err)
+				}
+				r.content(r.file(b.Client, "f"), "new")
+			})
+		})
+	}
+}
