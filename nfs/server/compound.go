@@ -177,7 +177,7 @@ func (c *compound) check(op uint32) (handler, proto.Status) {
 		return nil, proto.ErrTooManyOps
 	case c.oldSession && c.index > 0 && !afterRestart[op]:
 		return nil, proto.ErrDelay
-	case c.index > 0 && (c.early(op) || !c.x.free(c.client, c.conn)):
+	case c.index > 0 && (c.early(op) || !c.admitted()):
 		return nil, proto.ErrDelay
 	case changing[op]:
 		return h, c.fits(changeResult)

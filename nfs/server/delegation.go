@@ -72,6 +72,22 @@ func (x *export) free(cl *client, cn *conn) bool {
 	return false
 }
 
+// admitted is free for a request. A retry in an old session waits as long as its connection lasts: after NFS4ERR_DELAY the
+// client would send a new request, which would be executed once more.
+func (c *compound) admitted() bool {
+	for !c.x.free(c.client, c.conn) {
+		select {
+		case <-c.conn.gone:
+			return false
+		default:
+		}
+		if !c.oldSession {
+			return false
+		}
+	}
+	return true
+}
+
 // early reports whether an operation has to wait for the client that had the volume for itself before a restart:
 // changes that others may rely on are still there only. Hosts can mount the volume meanwhile.
 func (c *compound) early(op uint32) bool {

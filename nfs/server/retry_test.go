@@ -4,6 +4,8 @@ import (
 	"errors"
 	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"appliance/nfs/proto"
 )
@@ -44,4 +46,22 @@ func TestChangeOfALostDelegationIsNotRepeated(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The retry has to wait for a host that has got the volume for itself meanwhile, and is slow to return it.
+func TestRetryWaitsForADelegation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		a, b := r.host("a"), r.host("b")
+		f, other := r.file(a.Client, "f"), r.file(b.Client, "f")
+		appended := a.unanswered(func() error { return f.Append(never, []byte("a")) })
+		r.crash()
+		b.take()
+		b.cut()
+		a.heal()
+		time.Sleep(3 * recallWait)
+		b.heal()
+		must(t, <-appended)
+		r.content(other, "a")
+	})
 }
