@@ -29,7 +29,7 @@ type compound struct {
 	slot                *slot
 	origin              store.Origin
 	replayed            bool // the reply is the cached one of the slot
-	oldSession          bool // a retry of a request from before a restart
+	oldSession          bool // a retry of a request from before a restart, or of a client that has expired
 	cache               bool
 	solo                bool   // the request has only one operation
 	wait                uint64 // LSN that must be durable before the reply

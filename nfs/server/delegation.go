@@ -206,7 +206,7 @@ func (c *conn) delegate(id proto.SessionID, args *xdr.Decoder, e *xdr.Encoder) (
 		}
 		if how == proto.DelegateResume {
 			table = nil
-			x.oldSess = remove(x.oldSess, id)
+			delete(x.oldSess, id)
 		}
 		d = &delegation{id: id, c: cl, table: table, next: last + 1, lsn: lsn,
 			recall: make(chan struct{}), ended: make(chan struct{}), moved: make(chan struct{}), resized: make(chan struct{}, 1)}

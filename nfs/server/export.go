@@ -18,7 +18,7 @@ const (
 	volumeIDLen = 16
 	// courtesy is how many lease periods an inactive client keeps locks that no other client wants.
 	courtesy = 30
-	// originMemory is how long requests of sessions from before a restart are recorded.
+	// originMemory is how long the requests of a session stay recorded after a restart, or after its client has expired.
 	originMemory = 10 * time.Minute
 )
 
@@ -46,9 +46,9 @@ type export struct {
 	owners   map[string]*client // confirmed
 	sessions map[proto.SessionID]*session
 	files    map[store.Ino]*fileState
-	reclaim  map[string]bool // owners that may still reclaim; nil after the grace period
-	oldSess  []proto.SessionID
-	dropped  []*session // see draining
+	reclaim  map[string]bool               // owners that may still reclaim; nil after the grace period
+	oldSess  map[proto.SessionID]time.Time // since when they have ended
+	dropped  []*session                    // see draining
 	conns    map[*conn]bool
 	closed   bool
 	versions dataVersions
@@ -63,7 +63,7 @@ type export struct {
 func newExport(name string, v *store.Volume, f volumeFile, o Options, primary *copies.Primary) *export {
 	x := &export{name: name, vo: f.Options, o: o, vol: v, primary: primary, log: o.Log.With("volume", name), started: o.Now(),
 		leases: newDirLeases(), clients: map[uint64]*client{}, owners: map[string]*client{}, sessions: map[proto.SessionID]*session{},
-		files: map[store.Ino]*fileState{}, reclaim: map[string]bool{}, conns: map[*conn]bool{}}
+		files: map[store.Ino]*fileState{}, reclaim: map[string]bool{}, conns: map[*conn]bool{}, oldSess: map[proto.SessionID]time.Time{}}
 	copy(x.id[:], f.ID)
 	var r [20]byte
 	rand.Read(r[:])
@@ -81,7 +81,9 @@ func newExport(name string, v *store.Volume, f volumeFile, o Options, primary *c
 		}
 	}
 	v.KeepOrphans() // until the grace period ends
-	x.oldSess = v.Origins()
+	for _, s := range v.Origins() {
+		x.oldSess[s] = x.started
+	}
 	x.awaited.Store(len(v.Delegations()) > 0)
 	if !x.awaited.Load() { // to abandon a delegation waits for the copies: that is left to sweep
 		x.mu.Lock()
@@ -117,11 +119,11 @@ func (x *export) sweep(ctx context.Context) {
 				x.expire(c)
 			}
 		}
-		if x.oldSess != nil && now.Sub(x.started) > originMemory {
-			for _, s := range x.oldSess {
+		for s, ended := range x.oldSess {
+			if now.Sub(ended) > originMemory {
 				x.vol.Forget(s)
+				delete(x.oldSess, s)
 			}
-			x.oldSess = nil
 		}
 		x.mu.Unlock()
 	}

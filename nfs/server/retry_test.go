@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	nfsclient "appliance/nfs/client"
 	"appliance/nfs/proto"
 )
 
@@ -63,5 +64,32 @@ func TestRetryWaitsForADelegation(t *testing.T) {
 		b.heal()
 		must(t, <-appended)
 		r.content(other, "a")
+	})
+}
+
+// A host is cut off before it has the replies, and loses its session because another one wants its lock.
+func TestRetryAfterTheLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		a, b := r.host("a"), r.host("b")
+		f := r.file(a.Client, "f")
+		r.lock(r.file(a.Client, "locked"), nil)
+		made := a.withoutReply(func() error {
+			_, err := a.Make(never, nil, "d", nfsclient.Node{Kind: proto.Dir}, proto.SetAttr{})
+			return err
+		})
+		appended := a.unanswered(func() error { return f.Append(never, []byte("a")) })
+		time.Sleep(originMemory / 4)
+		r.lock(r.file(b.Client, "locked"), nil)
+		time.Sleep(originMemory - time.Minute)
+		a.heal()
+		if err := errors.Join(<-made, <-appended); err != nil {
+			t.Error(err)
+		}
+		r.content(r.file(b.Client, "f"), "a")
+		time.Sleep(2 * time.Minute)
+		if n := len(mustExport(r).vol.Origins()); n != 0 {
+			t.Errorf("%d sessions are still recorded", n)
+		}
 	})
 }

@@ -191,7 +191,7 @@ func (x *export) dropClient(c *client) {
 	}
 	for id, s := range c.sessions {
 		delete(x.sessions, id)
-		x.vol.Forget(id)
+		x.oldSess[id] = x.o.Now() // a host that was cut off repeats the requests whose replies it lacks
 		x.dropped = append(x.dropped, s)
 	}
 	x.draining() // forgets those that are idle
