@@ -1,6 +1,7 @@
 package client
 
 import (
+	"slices"
 	"syscall"
 
 	"appliance/nfs/proto"
@@ -169,15 +170,23 @@ func (c *Client) makeNode(by Caller, dir []byte, name string, n Node, set proto.
 		}
 		o.e.String(name)
 		set.Encode(&o.e)
+		o.op(proto.OpGetfh)
 		o.getattr(proto.FileAttrs)
 	}, func(r *results) (err error) {
 		if err = r.putfh(); err == nil {
 			err = r.next(proto.OpCreate)
 		}
-		if err == nil {
-			r.changeInfo()
-			proto.DecodeBitmap(r.d)
-			a, err = r.attr()
+		if err != nil {
+			return err
+		}
+		r.changeInfo()
+		proto.DecodeBitmap(r.d)
+		if err = r.next(proto.OpGetfh); err != nil {
+			return err
+		}
+		fh := slices.Clone(r.d.Opaque(proto.MaxFH))
+		if a, err = r.attr(); err == proto.ErrStale { // removed by another host already; after ESTALE the kernel would create it again
+			a, err = proto.Attr{Type: n.Kind, Fileid: uint64(inode(fh)), FH: fh, Mode: set.Mode, UID: set.UID, GID: set.GID}, nil
 		}
 		return err
 	}})

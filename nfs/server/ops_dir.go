@@ -27,7 +27,7 @@ func opCreate(c *compound) proto.Status {
 	case r.Kind == proto.Lnk && r.Target == "" || set.Mask.Has(proto.AttrSize):
 		return proto.ErrInval
 	}
-	d, st := c.dirAttr()
+	d, st := c.changedDir()
 	if st != proto.OK {
 		return st
 	}
@@ -58,6 +58,17 @@ func opCreate(c *compound) proto.Status {
 	return proto.OK
 }
 
+// changedDir is dirAttr for an operation that changes the directory. For one that was executed before, that may be gone.
+func (c *compound) changedDir() (store.Attr, proto.Status) {
+	d, st := c.dirAttr()
+	if st == proto.ErrStale {
+		if _, done := c.x.vol.Done(c.currentOrigin()); done {
+			return d, proto.OK
+		}
+	}
+	return d, st
+}
+
 // ownerOf sets the owner of a new inode: the caller, unless it is root and names another.
 func (c *compound) ownerOf(s proto.SetAttr) proto.SetAttr {
 	if !s.Mask.Has(proto.AttrOwner) || c.cred.UID != 0 {
@@ -74,7 +85,7 @@ func opRemove(c *compound) proto.Status {
 	if st != proto.OK {
 		return st
 	}
-	d, st := c.dirAttr()
+	d, st := c.changedDir()
 	if st != proto.OK {
 		return st
 	}
@@ -109,18 +120,18 @@ func opRename(c *compound) proto.Status {
 	if c.saved == 0 {
 		return proto.ErrNoFileHandle
 	}
-	dd, st := c.dirAttr()
+	dd, st := c.changedDir()
 	if st != proto.OK {
 		return st
 	}
 	sd, err := c.x.vol.Attr(c.saved)
-	switch {
-	case err != nil:
-		return c.fail(err)
-	case sd.Kind != proto.Dir:
-		return proto.ErrNotDir
-	}
 	if _, done := c.x.vol.Done(c.currentOrigin()); !done {
+		switch {
+		case err != nil:
+			return c.fail(err)
+		case sd.Kind != proto.Dir:
+			return proto.ErrNotDir
+		}
 		if st := c.rename(sd, dd, from, to); st != proto.OK {
 			return st
 		}
@@ -157,7 +168,7 @@ func opLink(c *compound) proto.Status {
 	if c.saved == 0 {
 		return proto.ErrNoFileHandle
 	}
-	d, st := c.dirAttr()
+	d, st := c.changedDir()
 	if st != proto.OK {
 		return st
 	}

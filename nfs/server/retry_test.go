@@ -93,3 +93,45 @@ func TestRetryAfterTheLease(t *testing.T) {
 		}
 	})
 }
+
+// Another host removes the directory of a change, with all that it has, before the change is repeated.
+func TestRetryInARemovedDirectory(t *testing.T) {
+	for name, change := range map[string]func(a *host, dir, file []byte) error{
+		"remove":      func(a *host, dir, _ []byte) error { return a.Remove(never, dir, "f") },
+		"rename from": func(a *host, dir, _ []byte) error { return a.Rename(never, dir, "f", nil, "g") },
+		"rename to":   func(a *host, dir, _ []byte) error { return a.Rename(never, nil, "f", dir, "g") },
+		"link": func(a *host, dir, file []byte) error {
+			_, err := a.Link(never, file, dir, "g")
+			return err
+		},
+		"symlink": func(a *host, dir, _ []byte) error {
+			l, err := a.Make(never, dir, "g", nfsclient.Node{Kind: proto.Lnk, Target: "f"}, proto.SetAttr{})
+			if err == nil && (l.Type != proto.Lnk || l.Fileid == 0 || l.FH == nil) {
+				a.r.t.Errorf("the kernel would refuse %+v", l)
+			}
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newTimelessRig(t)
+				a, b := r.host("a"), r.host("b")
+				dir := a.mkdirs("d").FH
+				r.file(a.Client, "f")
+				file, err := a.Lookup(never, nil, "f")
+				must(t, err)
+				_, err = b.Link(never, file.FH, dir, "f")
+				must(t, err)
+				changed := a.unanswered(func() error { return change(a, dir, file.FH) })
+				entries, _, err := b.Readdir(never, dir, 0)
+				for _, e := range entries {
+					must(t, b.Remove(never, dir, e.Name))
+				}
+				must(t, errors.Join(err, b.Remove(never, nil, "d")))
+				r.crash()
+				a.heal()
+				must(t, <-changed)
+			})
+		})
+	}
+}
