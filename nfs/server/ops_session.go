@@ -2,6 +2,7 @@ package server
 
 import (
 	"crypto/rand"
+	"slices"
 
 	"appliance/nfs/proto"
 	"appliance/nfs/rpc"
@@ -257,6 +258,9 @@ func opSequence(c *compound) proto.Status {
 	defer x.mu.Unlock()
 	s := x.sessions[id]
 	if s == nil {
+		if x.draining() && slices.ContainsFunc(x.dropped, func(s *session) bool { return s.id == id }) {
+			return proto.ErrDelay // the request may yet be executed, or is not durable yet
+		}
 		if !x.vol.Seen(c.origin, c.solo) { // by SEQUENCE alone a client asks whether a write has survived
 			return proto.ErrBadSession
 		}

@@ -135,3 +135,28 @@ func TestRetryInARemovedDirectory(t *testing.T) {
 		})
 	}
 }
+
+// A host loses its session while its request runs. The retry must neither run beside that, nor succeed before it is durable.
+func TestRetryOfARunningRequestOfAnExpiredClient(t *testing.T) {
+	for range 10 { // either may be first
+		synctest.Test(t, func(t *testing.T) {
+			r := newTimelessRig(t)
+			a, x := r.host("a"), mustExport(r)
+			a.mkdirs("first")
+			x.leases.mu.Lock()
+			x.leases.inherited = time.Now().Add(time.Second) // changes wait until then
+			x.leases.mu.Unlock()
+			made := a.withoutReply(func() error {
+				_, err := a.Make(never, nil, "d", nfsclient.Node{Kind: proto.Dir}, proto.SetAttr{})
+				return err
+			})
+			x.mu.Lock()
+			for _, c := range x.clients {
+				x.expire(c)
+			}
+			x.mu.Unlock()
+			r.disconnect()
+			must(t, <-made)
+		})
+	}
+}
