@@ -225,5 +225,9 @@ func (x *export) close(moved bool, checkpoint time.Duration) error {
 	x.mu.Unlock()
 	x.stop()
 	x.wg.Wait()
-	return x.vol.CloseWithin(checkpoint)
+	err := x.vol.CloseWithin(checkpoint)
+	if x.primary != nil && !moved { // a primary to which the volume is handed waits for no earlier one
+		time.Sleep(time.Until(x.primary.PreviousEnd()))
+	}
+	return err
 }

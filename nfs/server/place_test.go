@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -88,6 +89,60 @@ func TestPositionStopsOnlyThePrimary(t *testing.T) {
 		}
 		s.Close()
 	}
+}
+
+// A primary that is cut off answers until its lease ends, also if the next one hands the volume on at once.
+func TestHandoverJustAfterAFailover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		servers := map[string]*Server{}
+		var cut atomic.Bool // a reaches nobody
+		for _, node := range []string{"a", "b", "c"} {
+			c := copies.Config{
+				Dial: func(_ context.Context, to string) (net.Conn, error) {
+					if node == "a" && cut.Load() {
+						return nil, errors.New("unreachable")
+					}
+					out, in := net.Pipe()
+					go servers[to].Receive(in, node, "v")
+					return out, nil
+				},
+				Record: func(context.Context, []string) error {
+					if node == "a" && cut.Load() {
+						return errors.New("no leader")
+					}
+					return nil
+				},
+			}
+			s, err := Open(t.TempDir(), Options{Reserve: 1 << 20, Copies: func(string) copies.Config { return c }})
+			must(t, err)
+			defer s.Close()
+			servers[node] = s
+		}
+		a, b, c := servers["a"], servers["b"], servers["c"]
+		confirm := func(s *Server) error {
+			x, err := s.export("v")
+			must(t, err)
+			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+			defer cancel()
+			return x.primary.Confirm(ctx)
+		}
+		must(t, errors.Join(a.CreateVolume("v", VolumeOptions{}), a.Lead("v", Term{Wanted: []string{"b", "c"}})))
+		synctest.Wait()
+		cut.Store(true)
+		for _, s := range []*Server{b, c} {
+			_, err := s.Position(t.Context(), "v", "a")
+			must(t, err)
+		}
+		must(t, confirm(a))
+		must(t, b.Lead("v", Term{Epoch: 1, InSync: []string{"c"}, Wanted: []string{"c"}}))
+		synctest.Wait()
+		must(t, b.Yield("v", false))
+		must(t, c.Lead("v", Term{Epoch: 2, Handed: true}))
+		must(t, confirm(c))
+		if confirm(a) == nil {
+			t.Error("both answer")
+		}
+	})
 }
 
 // The doctor learns why a copy cannot take over. That is tried again, but not for each question.
