@@ -3,6 +3,7 @@ package copies
 import (
 	"bytes"
 	"errors"
+	"io"
 	"net"
 	"os"
 	"path/filepath"
@@ -206,5 +207,37 @@ func TestMasterReturnsToADamagedLog(t *testing.T) {
 	c.running.Wait()
 	if inos := []store.Ino{ino}; !bytes.Equal(contents(t, v, inos)[0], contents(t, c.copies["b"].Open(), inos)[0]) {
 		t.Error("the data differs")
+	}
+}
+
+// A copy with records that its primary lacks is made again while it counts as complete. A crash at any moment must leave one.
+func TestCopyIsNeverMissingWhileItIsReplaced(t *testing.T) {
+	c := newCluster(t)
+	v, file := c.take("a")
+	defer v.Close()
+	y := c.copies["b"]
+	replace := func() {
+		made := y.beside(".new-")
+		err := v.Backup(store.Receiver{}, func(name string, _ int64, r io.Reader) error {
+			return store.RestorePart(filepath.Join(made, "store"), name, r)
+		})
+		if err = errors.Join(err, writeFile(filepath.Join(made, volumeFile), file), y.replace(made)); err != nil {
+			t.Error(err)
+		}
+	}
+	replace()
+	var done atomic.Bool
+	var replacing sync.WaitGroup
+	defer replacing.Wait()
+	replacing.Go(func() {
+		defer done.Store(true)
+		for range 300 {
+			replace()
+		}
+	})
+	for !done.Load() {
+		if _, err := os.Stat(y.dir); err != nil {
+			t.Fatal(err)
+		}
 	}
 }

@@ -18,6 +18,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"appliance/nfs/buffer"
 	"appliance/nfs/store"
 	"appliance/raft/durable"
@@ -285,7 +287,8 @@ func (y *Copy) beside(prefix string) string {
 	return filepath.Join(filepath.Dir(y.dir), prefix+filepath.Base(y.dir))
 }
 
-// replace puts a new copy in the place of the old one. After a crash there may be none.
+// replace puts a new copy in the place of the old one, which may count as complete. After a crash there is one of them, if the
+// file system can exchange directories.
 func (y *Copy) replace(made string) error {
 	if err := y.Close(); err != nil {
 		y.log.Warn("a copy of a volume that is replaced was not closed properly", "dir", y.dir, "err", err)
@@ -294,8 +297,10 @@ func (y *Copy) replace(made string) error {
 	if err := errors.Join(store.FinishCopy(filepath.Join(made, "store")), durable.SyncDir(made), os.RemoveAll(old)); err != nil {
 		return err
 	}
-	err := os.Rename(y.dir, old)
-	if err == nil || errors.Is(err, os.ErrNotExist) {
+	err := unix.Renameat2(unix.AT_FDCWD, made, unix.AT_FDCWD, y.dir, unix.RENAME_EXCHANGE)
+	if err == nil {
+		old = made
+	} else if err = os.Rename(y.dir, old); err == nil || errors.Is(err, os.ErrNotExist) {
 		err = os.Rename(made, y.dir)
 	}
 	if err == nil {
