@@ -151,7 +151,10 @@ func (s *Service) settle(ctx context.Context, snap *state.Snapshot) (released bo
 	if lease == nil || lease.Expires.IsZero() {
 		return true
 	}
-	if time.Now().Before(lease.Expires) {
+	if left := time.Until(lease.Expires); left > 0 {
+		if left > hookLeaseTTL+command.LeaseSkew {
+			s.expireUnextended(ctx, lease)
+		}
 		return false
 	}
 	_, ids, _ := strings.Cut(lease.Holder, " ")
@@ -186,4 +189,22 @@ func (s *Service) settle(ctx context.Context, snap *state.Snapshot) (released bo
 		h.release(ctx)
 	}
 	return false
+}
+
+// expireUnextended lets a lease expire if it stays the same for hookLeaseTTL. With a clock that was ahead its end may be years away.
+func (s *Service) expireUnextended(ctx context.Context, lease *model.Lease) {
+	if sleep.For(ctx, hookLeaseTTL) != nil {
+		return
+	}
+	if now := state.Leases.Get(s.Store.Snapshot(), lease.Name); now == nil || !now.Expires.Equal(lease.Expires) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, recordTime)
+	defer cancel()
+	batch, err := command.NewBatch( // after an extension, the first does nothing, and the second does not shorten it
+		&command.ReleaseLease{Name: lease.Name, Holder: lease.Holder, Expires: lease.Expires},
+		&command.TakeLease{Name: lease.Name, Holder: lease.Holder, At: time.Now().UTC()})
+	if err == nil {
+		_, _ = command.Do(ctx, s.Proposer, batch) // else the next attempt does it
+	}
 }

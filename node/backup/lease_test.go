@@ -139,6 +139,33 @@ func TestBackupOfAMasterThatWasAwayIsIncomplete(t *testing.T) {
 	}
 }
 
+// setClock makes the times in a member's leases wrong.
+func (m *member) setClock(ahead time.Duration) {
+	m.Proposer = proposeFunc(func(ctx context.Context, c command.Command) (command.Result, error) {
+		if take, ok := c.(*command.TakeLease); ok {
+			wrong := *take
+			wrong.At = take.At.Add(ahead)
+			c = &wrong
+		}
+		return m.Propose(ctx, c)
+	})
+}
+
+func TestLeaseOfAClockThatIsAheadEndsWithItsMaster(t *testing.T) {
+	withFrozenApp(t, func(c *frozen) {
+		a := c.master("a")
+		a.setClock(24 * time.Hour)
+		defer c.master("leader").lead()()
+		lacks := a.backUp()
+		c.after(40*time.Second, "freeze by a")
+		a.cut.Store(true)
+		c.after(3*hookLeaseTTL, "thaw by leader")
+		lacks("without:before:/test/db", "without:after:/test/db")
+		c.master("b").backUp()()
+		c.after(0, "freeze by b", "thaw by b")
+	})
+}
+
 func TestBackupsFreezeInTurn(t *testing.T) {
 	withFrozenApp(t, func(c *frozen) {
 		defer c.master("leader").lead()()
