@@ -102,6 +102,9 @@ func (h *hold) kept() error {
 	if time.Now().After(h.until) {
 		return errors.New("this master has lost contact with the cluster, so others may have run the app's commands during the copy")
 	}
+	if l := state.Leases.Get(h.Store.Snapshot(), model.HookLease); l != nil && l.Epoch > h.epoch {
+		return errors.New("another master has taken this one for lost, and may have run the app's commands during the copy; compare their clocks: appliance net")
+	}
 	return nil
 }
 

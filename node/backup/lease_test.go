@@ -166,6 +166,21 @@ func TestLeaseOfAClockThatIsAheadEndsWithItsMaster(t *testing.T) {
 	})
 }
 
+// For the leader the lease has expired at once, long before its holder thinks so.
+func TestBackupWithAClockThatIsBehindIsIncomplete(t *testing.T) {
+	withFrozenApp(t, func(c *frozen) {
+		a := c.master("a")
+		a.setClock(-time.Minute)
+		a.Exec = func(ctx context.Context, _ *model.Task, _ uint64, _ []string, _ io.Writer) (int, error) {
+			return 0, sleep.For(ctx, 5*time.Second)
+		}
+		defer c.master("leader").lead()()
+		lacks := a.backUp()
+		c.after(2*time.Second, "thaw by leader")
+		lacks("without:before:/test/db")
+	})
+}
+
 func TestBackupsFreezeInTurn(t *testing.T) {
 	withFrozenApp(t, func(c *frozen) {
 		defer c.master("leader").lead()()
