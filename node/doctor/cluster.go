@@ -27,6 +27,8 @@ const (
 	awayHold, copyHold = 10 * time.Second, time.Minute
 	// A scheduled backup may be late by half its interval, within these limits: it counts when it has ended.
 	minBackupLate, maxBackupLate = time.Hour, 48 * time.Hour
+	// maxBackupAhead is how far the time of a backup may be in the future. Smaller differences of clocks hide no missing one for long.
+	maxBackupAhead = 10 * time.Minute
 	// backupWarn is for clusters with volumes and no schedule.
 	backupWarn = 7*24*time.Hour + maxBackupLate
 	// versionHold allows a slow rolling upgrade.
@@ -249,6 +251,9 @@ func checkBackup(s *Sample, _ Previous) []Finding {
 	case b.Failed != "":
 		f.What, f.Why = "a backup has failed; "+f.What, b.Failed
 		f.Fix = "remove the cause, then make another: appliance backup create REPOSITORY"
+	case age < -maxBackupAhead:
+		f.Why = "a clock is or was wrong, so its age is not known"
+		f.Fix = "see whether the clocks are right, then make another: appliance backup create REPOSITORY"
 	case b.Every > 0:
 		if age < b.Every+min(max(b.Every/2, minBackupLate), maxBackupLate) {
 			return nil
@@ -269,7 +274,11 @@ func LastBackup(at, now time.Time) string {
 	if at.IsZero() {
 		return "this cluster has made no complete backup"
 	}
-	return "the last complete backup is from " + at.Local().Format("2006-01-02 15:04 MST") + ", " + Ago(max(0, now.Sub(at))) + " ago"
+	from := "the last complete backup is from " + at.Local().Format("2006-01-02 15:04 MST")
+	if at.Sub(now) > maxBackupAhead {
+		return from + ", which is in the future"
+	}
+	return from + ", " + Ago(max(0, now.Sub(at))) + " ago"
 }
 
 func checkVersions(s *Sample, _ Previous) []Finding {

@@ -113,6 +113,9 @@ func TestExamine(t *testing.T) {
 		{"an hourly backup in progress", func(s *Sample) { s.Backup = Backup{At: t0.Add(-100 * time.Minute), Every: time.Hour} }, ""},
 		{"an hourly backup is left out", func(s *Sample) { s.Backup = Backup{At: t0.Add(-3 * time.Hour), Every: time.Hour} }, "D054 warning"},
 		{"a nightly backup is left out", func(s *Sample) { s.Backup = Backup{At: t0.Add(-37 * time.Hour), Every: 24 * time.Hour} }, "D054 warning"},
+		{"a backup with a clock that was ahead", func(s *Sample) { s.Backup = Backup{At: t0.AddDate(1, 0, 0), Every: time.Hour} }, "D054 warning"},
+		{"the same without a schedule", func(s *Sample) { s.Backup = Backup{At: t0.AddDate(1, 0, 0), Since: t0.AddDate(-1, 0, 0)} }, "D054 warning"},
+		{"a backup with a clock that differs a little", func(s *Sample) { s.Backup = Backup{At: t0.Add(time.Minute), Every: time.Hour} }, ""},
 		{"a monthly backup", func(s *Sample) {
 			s.Backup = Backup{At: t0.Add(-20 * 24 * time.Hour), Since: t0.Add(-90 * 24 * time.Hour), Every: 31 * 24 * time.Hour}
 		}, ""},
