@@ -142,16 +142,27 @@ func backups(ctx context.Context, repo *restic.Repository) ([]restic.Snapshot, e
 // clockSkew is by how much clocks may differ, or be set back, without being wrong.
 const clockSkew = time.Minute
 
-// own returns the backups of this cluster, the oldest first. Those whose time has not come yet count as the oldest: a clock
-// is or was wrong, and they must not take the place of the backups that are made until then.
-func (s *Service) own(ctx context.Context, repo *restic.Repository) ([]restic.Snapshot, error) {
+// inFuture reports whether the time of a backup has not come yet. Then a clock is or was wrong, and its age is not known.
+func inFuture(s restic.Snapshot) bool { return time.Until(s.Time) > clockSkew }
+
+// own returns the backups of this cluster, the oldest first. Those inFuture count as the oldest, or they would take the place
+// of all that are made until then. Two are known to be recent: the cluster's last complete one, and that with the id made.
+func (s *Service) own(ctx context.Context, repo *restic.Repository, made string) ([]restic.Snapshot, error) {
 	all, err := backups(ctx, repo)
 	snap := s.Store.Snapshot()
-	all = slices.DeleteFunc(all, func(b restic.Snapshot) bool { return state.Clusters.Get(snap, origin(b)) == nil })
-	if i := slices.IndexFunc(all, func(b restic.Snapshot) bool { return time.Until(b.Time) > clockSkew }); i > 0 {
-		all = slices.Concat(all[i:], all[:i])
+	var doubtful, sure, last []restic.Snapshot
+	for _, b := range all {
+		switch cluster := state.Clusters.Get(snap, origin(b)); {
+		case cluster == nil:
+		case describe(b).ID == made:
+			last = append(last, b)
+		case inFuture(b) && !b.Time.Equal(cluster.BackedUp):
+			doubtful = append(doubtful, b)
+		default:
+			sure = append(sure, b)
+		}
 	}
-	return all, err
+	return slices.Concat(doubtful, sure, last), err
 }
 
 // lastComplete returns the index of the newest backup that lacks nothing and has none of these volumes damaged, or -1.
@@ -244,7 +255,7 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 		deleted := false
 		if failed == nil {
 			again.Owner = s.Node
-			deleted, failed = s.prune(ctx, again, keep, true)
+			deleted, failed = s.prune(ctx, again, "", keep, true)
 		}
 		if deleted && failed == nil {
 			report("beginning again")
@@ -265,7 +276,7 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 		return b, nil
 	}
 	report("deleting old backups")
-	if _, err := s.prune(ctx, repo, keep, false); err != nil {
+	if _, err := s.prune(ctx, repo, b.ID, keep, false); err != nil {
 		return b, p.storedBut(b, "old ones were not deleted", err)
 	}
 	return b, nil
@@ -311,13 +322,13 @@ func (s *Service) record(ctx context.Context, c *command.RecordBackup) {
 }
 
 // prune deletes the backups of this cluster that are obsolete, and reports whether there were any. On a full disk it also
-// deletes what failed backups have left.
-func (s *Service) prune(ctx context.Context, repo *restic.Repository, keep int, full bool) (deleted bool, err error) {
-	if all, err := s.own(ctx, repo); err == nil && !full && len(all) <= keep { // then no lock of another is in the way
+// deletes what failed backups have left. made is the id of the backup that was just stored, if any.
+func (s *Service) prune(ctx context.Context, repo *restic.Repository, made string, keep int, full bool) (deleted bool, err error) {
+	if all, err := s.own(ctx, repo, made); err == nil && !full && len(all) <= keep { // then no lock of another is in the way
 		return false, nil
 	}
 	err = repo.Locked(ctx, true, func(ctx context.Context) error {
-		all, err := s.own(ctx, repo)
+		all, err := s.own(ctx, repo, made)
 		old := obsolete(all, keep)
 		deleted = len(old) > 0
 		switch {

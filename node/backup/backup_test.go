@@ -772,27 +772,57 @@ func TestOldBackupsAreDeleted(t *testing.T) {
 	left(third, create(1, "volumes/away"))
 }
 
-// A master has made a backup while its clock was far ahead.
-func TestBackupFromTheFutureDisplacesNoNewOne(t *testing.T) {
-	at := Place{Repository: t.TempDir(), Password: "correct horse"}
-	m := newMaster(t, "m")
-	m.create(t, at, 0)
+// fromTheFuture stores the oldest backup again, as a master does whose clock is far ahead.
+func fromTheFuture(t *testing.T, at Place) (*restic.Repository, Backup) {
+	t.Helper()
 	repo, err := at.open(t.Context(), quiet)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer repo.Close()
+	t.Cleanup(func() { repo.Close() })
 	all, err := repo.Snapshots(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	all[0].Time = all[0].Time.AddDate(1, 0, 0)
-	if _, err := repo.Commit(t.Context(), all[0]); err != nil {
+	made, err := repo.Commit(t.Context(), all[0])
+	if err != nil {
 		t.Fatal(err)
 	}
+	return repo, describe(made)
+}
+
+func TestBackupFromTheFutureDisplacesNoNewOne(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	m := newMaster(t, "m")
+	m.create(t, at, 0)
+	_, ahead := fromTheFuture(t, at)
+	m.Must(&command.RecordBackup{At: ahead.Time})
 	last := m.create(t, at, 1)
 	if got := m.listed(t, at); !slices.Equal(got, []string{last}) {
 		t.Errorf("there are %v, want %s", got, last)
+	}
+}
+
+// The clock is set back during a backup, or after it.
+func TestLastBackupStaysIfItIsFromTheFuture(t *testing.T) {
+	for _, during := range []bool{true, false} {
+		at := Place{Repository: t.TempDir(), Password: "correct horse"}
+		m := newMaster(t, "m")
+		m.create(t, at, 0)
+		repo, last := fromTheFuture(t, at)
+		want := []string{last.ID}
+		if during {
+			if _, err := m.prune(t.Context(), repo, last.ID, 1, false); err != nil {
+				t.Fatal(err)
+			}
+		} else {
+			m.Must(&command.RecordBackup{At: last.Time}, &command.PutVolume{Volume: model.Volume{Name: "away", Primary: "gone"}})
+			want = []string{m.create(t, at, 1), last.ID} // the first is not complete
+		}
+		if got := m.listed(t, at); !slices.Equal(got, want) {
+			t.Errorf("during %v: there are %v, want %v", during, got, want)
+		}
 	}
 }
 

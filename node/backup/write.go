@@ -61,7 +61,7 @@ func (s *Service) write(ctx context.Context, repo *restic.Repository, report fun
 
 // newest returns the files of this cluster's newest backup, none if there is no backup or that is damaged.
 func (s *Service) newest(ctx context.Context, repo *restic.Repository) (map[string]restic.File, error) {
-	all, err := s.own(ctx, repo)
+	all, err := s.own(ctx, repo, "")
 	if errors.Is(err, restic.ErrDamaged) { // the others can be used
 		s.Log.Warn("a backup cannot be read", "err", err)
 		err = nil
