@@ -212,8 +212,8 @@ volumes cp, or put all of it back with appliance volumes restore. Unless you nam
 backup, it comes from the newest one that has it.
 
 You must name a backup if the newest is not complete (with --volume: if that volume is
-damaged in it), or if the repository has those of several clusters. It is enough if the
-repository can be read.`,
+damaged in it), if its time is in the future, or if the repository has those of several
+clusters. It is enough if the repository can be read.`,
 		Example: "  appliance init\n  appliance backup restore /mnt/backup\n  appliance backup restore /mnt/backup --volume uploads"}
 	request := a.backupFlags(cmd, false)
 	volume := cmd.Flags().String("volume", "", "restore only this volume, as a snapshot beside it")

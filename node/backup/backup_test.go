@@ -826,6 +826,25 @@ func TestLastBackupStaysIfItIsFromTheFuture(t *testing.T) {
 	}
 }
 
+// It may be older than all others, and a cluster can be filled only once.
+func TestBackupFromTheFutureIsRestoredOnlyByName(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	lost, next := newMaster(t, "lost"), newMaster(t, "next")
+	lost.volume(t, "shop", "text")
+	lost.create(t, at, 0)
+	_, ahead := fromTheFuture(t, at)
+	lost.create(t, at, 0)
+	if out, err := next.Restore(t.Context(), at, "", quiet); model.CodeOf(err) != model.CodeConflict || !strings.Contains(err.Error(), ahead.ID) {
+		t.Fatalf("the cluster: %+v %v", out, err)
+	}
+	if out, err := lost.RestoreVolume(t.Context(), at, "", "shop", quiet); model.CodeOf(err) != model.CodeConflict {
+		t.Errorf("a volume: %+v %v", out, err)
+	}
+	if _, err := next.Restore(t.Context(), at, ahead.ID, quiet); err != nil {
+		t.Error(err)
+	}
+}
+
 // damage changes the file of a volume on the disk.
 func (m *master) damage(t *testing.T, volume string) {
 	t.Helper()

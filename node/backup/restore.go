@@ -95,13 +95,13 @@ func find(ctx context.Context, repo *restic.Repository, p Place, id, volume stri
 		return newestWith(ctx, repo, all, p, volume, report)
 	}
 	last := all[len(all)-1]
-	return last, cmp.Or(checkOneCluster(all, p, ""), checkComplete(all, lastComplete(all, describe(last).Damaged...), p, ""))
+	return last, cmp.Or(checkOneCluster(all, p, ""), checkOrder(all, p, ""), checkComplete(all, lastComplete(all, describe(last).Damaged...), p, ""))
 }
 
 // newestWith returns the newest backup that has a volume, whatever else it lacks. If none has, it returns the newest.
 func newestWith(ctx context.Context, repo *restic.Repository, all []restic.Snapshot, p Place, volume string, report func(string)) (restic.Snapshot, error) {
 	part, flags := volumeDir+volume, " --volume "+volume
-	if err := checkOneCluster(all, p, flags); err != nil {
+	if err := cmp.Or(checkOneCluster(all, p, flags), checkOrder(all, p, flags)); err != nil {
 		return restic.Snapshot{}, err
 	}
 	for i, s := range slices.Backward(all) {
@@ -140,6 +140,17 @@ func checkOneCluster(all []restic.Snapshot, p Place, flags string) error {
 			Try("name one: appliance backup restore %s BACKUP%s; nothing was changed", p.Repository, flags)
 	}
 	return nil
+}
+
+// checkOrder returns an error if a wrong clock may have made an earlier backup the last one.
+func checkOrder(all []restic.Snapshot, p Place, flags string) error {
+	last := all[len(all)-1]
+	if len(all) == 1 || !inFuture(last) {
+		return nil
+	}
+	return model.Errorf(model.CodeConflict, "it is not known which backup is the newest").
+		Because("%s is of %s, which is in the future: the clock of its master was wrong, or that of this one is", describe(last).ID, last.Time.Local().Format(time.DateTime)).
+		Try("list them: appliance backup list %s; then name one: appliance backup restore %[1]s BACKUP%s; nothing was changed", p.Repository, flags)
 }
 
 // checkComplete returns an error if the newest backup has flaws. It suggests the one with the index better, unless that is -1.
