@@ -474,6 +474,57 @@ func TestImageThatIsDamagedOnTheDiskIsNotCopied(t *testing.T) {
 	}
 }
 
+// All backups share the parts of an image, so no other one helps.
+func TestDamagedImageDoesNotPreventARestore(t *testing.T) {
+	for name, damage := range map[string]func(repo *restic.Repository, files map[string]restic.File, layer string) error{
+		"in the repository": func(repo *restic.Repository, files map[string]restic.File, layer string) error {
+			files[layer] = restic.File{Size: 5, Pieces: []restic.ID{{1}}}
+			return nil
+		},
+		"before it was copied": func(repo *restic.Repository, files map[string]restic.File, layer string) (err error) {
+			files[layer], err = repo.Write(t.Context(), strings.NewReader("lazer"))
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ctx, at := t.Context(), Place{Repository: t.TempDir(), Password: "correct horse"}
+			lost, next := newMaster(t, "lost"), newMaster(t, "next")
+			lost.volume(t, "shop", "text")
+			layer, other := imageDir+string(lost.image(t, "web", "layer")[0]), lost.image(t, "db", "intact")[0]
+			lost.create(t, at, 0)
+			repo, err := at.open(ctx, quiet)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer repo.Close()
+			all, _ := repo.Snapshots(ctx)
+			files, err := repo.Files(ctx, all[0])
+			if err := errors.Join(err, damage(repo, files, layer)); err != nil {
+				t.Fatal(err)
+			}
+			all[0].Time = time.Now()
+			made, err := repo.Prepare(ctx, all[0], files)
+			if err == nil {
+				made, err = repo.Commit(ctx, made)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			id := describe(made).ID
+			if _, err := next.Restore(ctx, at, "", quiet); err == nil || !strings.Contains(err.Error(), at.Repository+" "+id) {
+				t.Errorf("without an id: %v", err)
+			}
+			out, err := next.Restore(ctx, at, id, quiet)
+			if err != nil || !slices.Equal(out.Damaged, []string{layer}) {
+				t.Fatalf("%+v %v", out, err)
+			}
+			if _, err := next.Received.Stat(other); err != nil || next.content(t, "shop") != "text" {
+				t.Errorf("the rest is not restored: %v", err)
+			}
+		})
+	}
+}
+
 // Only the master that restores has the keys of the backup, and it may not be the leader. The restore cannot be repeated.
 func TestRestoreThatEndsAtItsEntryLeavesNoForeignKey(t *testing.T) {
 	at := Place{Repository: t.TempDir(), Password: "correct horse"}

@@ -65,7 +65,7 @@ func (s *Service) read(ctx context.Context, p Place, id, volume string, report f
 		if err != nil {
 			return err
 		}
-		r := &reader{Service: s, repo: repo, report: report, files: files}
+		r := &reader{Service: s, repo: repo, report: report, files: files, place: p, named: id != ""}
 		out.Backup = describe(from)
 		if err := r.Sync(ctx); err != nil {
 			return core.Unavailable(err)
@@ -173,6 +173,8 @@ type reader struct {
 	repo   *restic.Repository
 	report func(string)
 	files  map[string]restic.File
+	place  Place
+	named  bool // the user has chosen the backup, and so accepts that it is not complete
 }
 
 func (r *reader) restore(ctx context.Context, out *Restored) error {
@@ -188,7 +190,7 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 	unsure := false // whether the state may have the volumes after an error
 	volumes, err := r.volumes(ctx, then, out)
 	if err == nil {
-		err = r.images(ctx)
+		err = r.images(ctx, out)
 	}
 	if err == nil {
 		r.report(fmt.Sprintf("restoring the state of %s", head.Time.Local().Format(time.DateTime)))
@@ -211,7 +213,7 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 	out.Apps, out.Tokens, out.VIP = state.Apps.Count(then), state.APITokens.Count(then), command.OtherVIP(r.Store.Snapshot(), then)
 	out.Frozen = frozenIn(then, out.Volumes)
 	// Parts that were here for more than an hour before the state named them may be gone.
-	if err := errors.Join(r.reseal(ctx), r.images(ctx)); err != nil {
+	if err := errors.Join(r.reseal(ctx), r.images(ctx, out)); err != nil {
 		return model.Errorf(model.CodeUnavailable, "the cluster was restored, but not completely").Because("%v", err).Try("see what is missing: appliance doctor")
 	}
 	return nil
@@ -317,17 +319,27 @@ func (r *reader) volumes(ctx context.Context, then *state.Snapshot, out *Restore
 	return made, nil
 }
 
-// images stores the parts of images that are missing, and replicates all.
-func (r *reader) images(ctx context.Context) error {
+// images stores the parts of images that are missing, and replicates all. Of a named backup it leaves out those that are
+// damaged: all backups share them, and an image can be built again.
+func (r *reader) images(ctx context.Context, out *Restored) error {
 	r.report("restoring images")
 	for _, name := range slices.Sorted(maps.Keys(r.files)) {
 		digest, ok := strings.CutPrefix(name, imageDir)
-		if !ok {
+		if !ok || slices.Contains(out.Damaged, name) {
 			continue
 		}
 		d := ref.Digest(digest)
 		if _, err := r.Images.Stat(ctx, d); err != nil {
-			if _, err := r.Received.Put(d, r.repo.Read(ctx, r.files[name])); err != nil {
+			_, err := r.Received.Put(d, r.repo.Read(ctx, r.files[name]))
+			switch damaged := errors.Is(err, restic.ErrDamaged) || errors.Is(err, blob.ErrDigest); {
+			case damaged && r.named:
+				r.report(fmt.Sprintf("leaving out %s: %v; appliance doctor will name the apps whose image you must build or push again", name, err))
+				out.Damaged = append(out.Damaged, name)
+				continue
+			case damaged:
+				return model.Errorf(model.CodeInvalid, "a part of an image is damaged in backup %s", out.ID).Because("%s: %v", name, err).
+					Try("to do without such parts, and build or push their images again: appliance backup restore %s %s", r.place.Repository, out.ID)
+			case err != nil:
 				return fmt.Errorf("%s: %w", name, err)
 			}
 		}
