@@ -175,7 +175,7 @@ func (c *compound) check(op uint32) (handler, proto.Status) {
 		return nil, proto.ErrNotOnlyOp
 	case c.index >= proto.MaxOps:
 		return nil, proto.ErrTooManyOps
-	case c.oldSession && c.index > 0 && !afterRestart[op]:
+	case c.oldSession && c.index > 0 && !c.repeatable(op):
 		return nil, proto.ErrDelay
 	case c.index > 0 && (c.early(op) || !c.admitted()):
 		return nil, proto.ErrDelay
@@ -183,6 +183,12 @@ func (c *compound) check(op uint32) (handler, proto.Status) {
 		return h, c.fits(changeResult)
 	}
 	return h, proto.OK
+}
+
+// repeatable reports whether an operation may run in an old session. A change that was not made needs a new one.
+func (c *compound) repeatable(op uint32) bool {
+	_, done := c.x.vol.Done(c.currentOrigin())
+	return afterRestart[op] && (done || !changing[op])
 }
 
 // room is how many bytes the reply may still grow.

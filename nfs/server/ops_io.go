@@ -157,9 +157,6 @@ func (c *compound) changeRange(change func(ino store.Ino, off, n uint64) (lsn ui
 	if _, done := c.x.vol.Done(c.currentOrigin()); done || st != proto.OK {
 		return st
 	}
-	if c.oldSession {
-		return proto.ErrDelay
-	}
 	if st := c.mayWrite(a, sid); st != proto.OK {
 		return st
 	}
@@ -195,9 +192,6 @@ func opWrite(c *compound) proto.Status {
 	o := c.currentOrigin()
 	_, done := c.x.vol.Done(o)
 	if !done {
-		if c.oldSession {
-			return proto.ErrDelay
-		}
 		if st := c.mayWrite(a, sid); st != proto.OK {
 			return st
 		}

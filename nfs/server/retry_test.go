@@ -9,6 +9,8 @@ import (
 
 	nfsclient "appliance/nfs/client"
 	"appliance/nfs/proto"
+	"appliance/nfs/store"
+	"appliance/nfs/xdr"
 )
 
 // unanswered is withoutReply, after which the host is cut off. The request is repeated when it has been healed.
@@ -158,5 +160,29 @@ func TestRetryOfARunningRequestOfAnExpiredClient(t *testing.T) {
 			r.disconnect()
 			must(t, <-made)
 		})
+	}
+}
+
+// Only the first of two changes in a request was made. Its host is fenced, and the retry must not make the second one.
+func TestRetryInAnOldSessionChangesNothing(t *testing.T) {
+	w := newWire(t, t.TempDir())
+	w.join("a")
+	both := w.request(2, 5, func(e *xdr.Encoder) {
+		mkdir("d")(e)
+		e.U32(proto.OpPutrootfh)
+		e.U32(proto.OpRemove)
+		e.String("e")
+	})
+	if st, _ := w.raw(both); st != proto.ErrNoEnt {
+		t.Fatal(st)
+	}
+	must(t, w.x.expireOwners(func(string) bool { return true }))
+	w.join("b")
+	if st, _ := w.call(3, mkdir("e")); st != proto.OK {
+		t.Fatal(st)
+	}
+	st, _ := w.raw(both)
+	if _, _, err := w.x.vol.Lookup(store.Root, "e"); err != nil || st != proto.ErrDelay {
+		t.Errorf("the retry has %v, and the directory of the other host %v", st, err)
 	}
 }
