@@ -3,6 +3,7 @@ package store
 import (
 	"bytes"
 	"os"
+	"sync"
 	"syscall"
 
 	"appliance/nfs/buffer"
@@ -17,6 +18,10 @@ const MaxFileSize = 1 << 42
 // The log has what programs can read afterwards: a size, or zeros. So all releases understand it. Disk space is reserved on
 // this node only. It is freed on all, by a record that follows the zeros (a trim), and changes no content.
 
+// allocating is held from the check of the free space until it is taken, by one volume at a time: they share the disk. It
+// is locked after a file's mu, and before a volume's.
+var allocating sync.Mutex
+
 // Allocate reserves disk space for n bytes at off, and makes the file that long at least. The errors are those of
 // fallocate(2). After ENOSPC the file may be longer.
 func (v *Volume) Allocate(ino Ino, off, n uint64) (lsn uint64, err error) {
@@ -24,7 +29,11 @@ func (v *Volume) Allocate(ino Ino, off, n uint64) (lsn uint64, err error) {
 		if off+n > MaxFileSize {
 			return syscall.EFBIG
 		}
+		allocating.Lock()
+		defer allocating.Unlock()
 		v.mu.Lock()
+		// Another volume may have taken any amount since the last check.
+		v.space.refresh(v.space.now())
 		err := v.require(v.space.reserve+v.marginWith(max(size, off+n)-size), n/2) // it counts twice, but the log needs none
 		v.mu.Unlock()
 		if err == nil && off+n > size {

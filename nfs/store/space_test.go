@@ -6,8 +6,11 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"appliance/nfs/proto"
 	"appliance/raft/needs"
@@ -400,6 +403,44 @@ func fillWithFiles(t *testing.T, primary, v *Volume, n int) int {
 			return n
 		} else if err != nil {
 			t.Fatalf("file %d: %v", n, err)
+		}
+	}
+}
+
+// To reserve space takes no time, so a check of a moment ago says nothing.
+func TestAllocationsAtOnceLeaveSpaceForOthers(t *testing.T) {
+	const size = 100 << 20
+	for name, sizes := range map[string][]uint64{"together": {47 << 20, 47 << 20}, "in a row": {87 << 20, 4 << 20, 4 << 20}} {
+		disk, now := needs.Disk(t, fmt.Sprint(size)), time.Now()
+		o := Options{Reserve: size / 20, Now: func() time.Time { return now }}
+		var volumes []*Volume
+		var inos []Ino
+		for i := range sizes {
+			volumes = append(volumes, open(t, filepath.Join(disk, fmt.Sprint(i)), o))
+			inos = append(inos, create(t, volumes[i], "f"))
+		}
+		var all sync.WaitGroup
+		var done atomic.Int32
+		for i, v := range volumes {
+			f := v.files.acquire(inos[i])
+			f.once.Lock() // it takes a while to create the file
+			time.AfterFunc(100*time.Millisecond, f.once.Unlock)
+			all.Go(func() {
+				defer v.files.release(f)
+				if _, err := v.Allocate(inos[i], 0, sizes[i]); err == nil {
+					done.Add(1)
+				}
+			})
+			if name == "in a row" {
+				all.Wait()
+			}
+		}
+		all.Wait()
+		if free := Free(disk, o.Reserve); int(done.Load()) != len(sizes)-1 || free == 0 {
+			t.Errorf("%s: %d have succeeded, and %d bytes are left above the reserve", name, done.Load(), free)
+		}
+		for _, v := range volumes {
+			crash(v)
 		}
 	}
 }
