@@ -305,11 +305,12 @@ func (fs *files) storeRun(f *file, s *os.File, from uint64, n int) error {
 	return err
 }
 
-// checkSumsLSN deletes the checksums at the start unless they are valid for the table's LSN.
+// checkSumsLSN deletes the checksums at the start unless they are valid for the table's LSN. They stay if the file with their
+// LSN is damaged: no release leaves it like that, and without them no other damage would be found.
 func (fs *files) checkSumsLSN(dir string, lsn uint64) error {
 	raw, err := os.ReadFile(filepath.Join(dir, sumsName))
-	if err == nil && len(raw) == len(sumsMagic)+8 && string(raw[:len(sumsMagic)]) == sumsMagic &&
-		binary.BigEndian.Uint64(raw[len(sumsMagic):]) >= lsn {
+	damaged := len(raw) != len(sumsMagic)+8 || string(raw[:len(sumsMagic)]) != sumsMagic
+	if err == nil && (damaged || binary.BigEndian.Uint64(raw[len(sumsMagic):]) >= lsn) {
 		return nil
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {

@@ -266,6 +266,26 @@ func TestChecksumsAfterADowngradeAreInvalid(t *testing.T) {
 	}
 }
 
+// Damage of the file that says whether checksums are valid must not hide all other damage.
+func TestChecksumsOutliveDamageOfTheirLSN(t *testing.T) {
+	for name, damage := range map[string]func(path string) error{
+		"a bit": func(path string) error { flip(t, path, 3); return nil },
+		"zeros": func(path string) error { return os.WriteFile(path, make([]byte, len(sumsMagic)+8), 0o600) },
+		"empty": func(path string) error { return os.Truncate(path, 0) },
+	} {
+		v, ino, _ := filled(t, t.TempDir())
+		if err := errors.Join(v.Close(), damage(filepath.Join(v.dir, sumsName))); err != nil {
+			t.Fatal(err)
+		}
+		flip(t, v.files.path(ino), sumBlock)
+		v = open(t, v.dir, Options{})
+		if good, bad := readBlock(v, ino, 0), readBlock(v, ino, 1); good != nil || !isDamage(bad) {
+			t.Errorf("%s: the good block: %v, the damaged one: %v", name, good, bad)
+		}
+		v.Close()
+	}
+}
+
 // While a checkpoint stores the checksum of a block, the next write to it must wait for its log
 // record.
 func TestWriteDuringACheckpointIsLoggedFirst(t *testing.T) {
