@@ -127,7 +127,7 @@ func (a *app) volumesRestoreCmd() *cobra.Command {
 		Use: "restore NAME SNAPSHOT", Short: "Replace the data of a volume with that of a snapshot", Args: cobra.ExactArgs(2),
 		Long: `Replace the data of a volume with that of a snapshot, or of any other volume. The
 present data is deleted; the limit and the environment stay. Scale the apps that use the
-volume to 0 first. The snapshot stays, too.`,
+volume to 0 first. The snapshot stays, too. A volume cannot replace its own snapshot.`,
 		Example: "  appliance scale notejam 0 --env test\n  appliance volumes restore notejam-test notejam-test.20261224-071500",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.cloneVolume(cmd, api.CloneVolume{From: args[1], To: args[0], Replace: true}, "%[2]s has the data of %[1]s")

@@ -99,7 +99,10 @@ func (v *Service) clone(ctx context.Context, from, to string, replace bool, sett
 		return model.Errorf(model.CodeConflict, "volume %s cannot be copied to %s", from, to).Because("local volumes are directories on the disks of their nodes").
 			Try("copy files with appliance volumes cp")
 	case from == to:
-		return model.Errorf(model.CodeInvalid, "volume %s cannot be copied to itself", from)
+		return model.Errorf(model.CodeInvalid, "volume %s cannot be copied to itself", from).Try("name two volumes; list them with: appliance volumes")
+	case replace && isSnapshot(to, from):
+		return model.Errorf(model.CodeInvalid, "%s is a snapshot of %s, and would lose its data", to, from).Because("the volume comes first, then its snapshot").
+			Try("to return to the snapshot: appliance volumes restore %s %s; nothing was changed", from, to)
 	case old != nil && !replace:
 		return taken(to)
 	case replace:

@@ -53,6 +53,10 @@ func TestSnapshotAndRestore(t *testing.T) {
 	}
 
 	serve()
+	kept := get(snapshot).Identity()
+	if err := v.Clone(t.Context(), name, snapshot, true); model.CodeOf(err) != model.CodeInvalid || get(snapshot).Identity() != kept {
+		t.Errorf("with the two names swapped: %v", err)
+	}
 	c.Must(&command.ResizeVolume{Name: name, MaxBytes: 2 << 30})
 	if err := v.Clone(t.Context(), snapshot, name, true); err != nil || get(name).MaxBytes != 2<<30 {
 		t.Errorf("after the restore: %+v, %v", get(name), err)
