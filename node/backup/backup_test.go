@@ -549,6 +549,9 @@ func TestRestoreThatEndsAtItsEntryLeavesNoForeignKey(t *testing.T) {
 		if foreign, _ := lost.secrets.SealKeys(snap); len(foreign) > 0 || state.Secrets.Get(snap, "pw") == nil {
 			t.Errorf("answered %v: other masters cannot read the secret: %v", answered, err)
 		}
+		if _, err := next.Restore(t.Context(), at, "", quiet); err == nil || !strings.Contains(err.Error(), "interrupted") {
+			t.Errorf("answered %v: who repeats it is sent to another machine: %v", answered, err)
+		}
 	}
 }
 

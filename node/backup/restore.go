@@ -182,6 +182,11 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 		return model.Errorf(model.CodeConflict, "the backup is of this cluster").Because("a whole backup can only fill a new one").
 			Try("get the data of one volume back with --volume NAME; nothing was changed")
 	}
+	if full := command.CheckEmpty(r.Store.Snapshot()); full != nil {
+		return model.Errorf(model.CodeConflict, "the backup is of another cluster, and this one is not empty").Because("%s", full.Why).
+			Try("a restore that was interrupted at its end may have filled it: see appliance ps and appliance doctor. " +
+				"Otherwise restore on a new machine after appliance init, or one volume with --volume NAME; nothing was changed")
+	}
 	head, store, err := r.state(ctx)
 	if err != nil {
 		return err

@@ -17,8 +17,8 @@ const (
 	RiskOtherCluster = "other-cluster"
 )
 
-// empty refuses a cluster that has data of its own, which another cluster's state would replace.
-func empty(s *state.Snapshot) *model.Error {
+// CheckEmpty refuses a cluster that has data of its own, which another cluster's state would replace.
+func CheckEmpty(s *state.Snapshot) *model.Error {
 	if state.Apps.Count(s)+state.KVs.Count(s)+state.Secrets.Count(s)+state.Volumes.Count(s)+state.Tasks.Count(s) > 0 {
 		return model.Errorf(model.CodeConflict, "the snapshot is of another cluster, and this one is not empty").Because("it has apps, tasks, keys, secrets or volumes of its own").
 			Try("make a new cluster with appliance init on another machine, and restore it there; nothing was changed")

@@ -181,7 +181,7 @@ func LoadArchive(s *state.Snapshot, file io.ReaderAt, size int64, foreign bool) 
 		return head, nil, model.Errorf(model.CodeConflict, "the snapshot is of another cluster").Because("it is of %s (%s)", head.Name, head.Cluster).
 			Try("restore it where it was made; if all masters of that cluster are lost, into a new one with --accept-risk=%s; nothing was changed", RiskOtherCluster)
 	case foreign:
-		return head, store, empty(s)
+		return head, store, CheckEmpty(s)
 	}
 	return head, store, nil
 }
