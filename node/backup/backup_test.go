@@ -459,8 +459,12 @@ func TestImageThatIsDamagedOnTheDiskIsNotCopied(t *testing.T) {
 	if err := errors.Join(content.Close(), os.Chmod(path, 0o600), os.WriteFile(path, []byte("lazer"), 0o600), os.Chtimes(path, time.Time{}, content.Modified)); err != nil {
 		t.Fatal(err)
 	}
-	if b, err := m.Create(t.Context(), at, 0, quiet); err != nil || !slices.Equal(b.Missing, []string{imageDir + string(layer)}) {
+	said := ""
+	if b, err := m.Create(t.Context(), at, 0, func(line string) { said += line }); err != nil || !slices.Equal(b.Missing, []string{imageDir + string(layer)}) {
 		t.Errorf("%+v %v", b, err)
+	}
+	if !strings.Contains(said, "the next backup") {
+		t.Errorf("it does not say what helps: %s", said)
 	}
 	if _, err := m.Received.Stat(layer); err == nil {
 		t.Error("the damaged copy stays, so no other master replaces it")

@@ -168,7 +168,7 @@ func (w *writer) copyBlob(ctx context.Context, d ref.Digest, to io.Writer) error
 		return err
 	}
 	_ = w.Received.Verify(d) // deletes this master's copy, so that the next backup gets that of another
-	return blob.ErrCorrupt
+	return fmt.Errorf("%w; the next backup takes the copy of another master, and if none has one, build or push the image again", blob.ErrCorrupt)
 }
 
 // imageBlobs returns the digests of everything in the registry: manifests, configurations, layers.
