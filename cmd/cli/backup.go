@@ -247,12 +247,20 @@ clusters. It is enough if the repository can be read.`,
 				p.Line("%s gets what its backup.before has written; if that freezes it, run its backup.after yourself, with appliance exec", app)
 			}
 			printNotRestored(p, out.VIP, out.Tokens)
-			if len(out.Damaged) > 0 {
-				p.Line("these have damaged files, whose damaged parts cannot be read: %s", strings.Join(out.Damaged, ", "))
-			}
+			printFlaws(p, out.Backup, *volume == "")
 		})
 	}
 	return cmd
+}
+
+// printFlaws says what is damaged after a restore of b, or of one of its volumes unless whole.
+func printFlaws(p *ui.Printer, b backup.Backup, whole bool) {
+	if volumes := slices.DeleteFunc(slices.Clone(b.Damaged), backup.IsImagePart); len(volumes) > 0 {
+		p.Line("these have damaged files, whose damaged parts cannot be read: %s", strings.Join(volumes, ", "))
+	}
+	if whole && slices.ContainsFunc(slices.Concat(b.Missing, b.Damaged), backup.IsImagePart) {
+		p.Line("not all images were restored; in half a minute appliance doctor names the apps whose image you must build or push again")
+	}
 }
 
 // work sends a request that takes long, shows its progress, and reads the result into out.

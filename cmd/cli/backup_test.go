@@ -5,6 +5,9 @@ import (
 	"io"
 	"strings"
 	"testing"
+
+	"appliance/cmd/cli/ui"
+	"appliance/node/backup"
 )
 
 // An address of restic that we do not have is not taken for a directory, whose name would be stored with its password.
@@ -30,6 +33,28 @@ func TestInterruptionIsExplained(t *testing.T) {
 		root.SetArgs(strings.Fields(line))
 		if code := a.exit(root.ExecuteContext(ctx)); code != exitFailed || !strings.HasPrefix(said.String(), "error: the command was interrupted\n") {
 			t.Errorf("%s: %d, %s", line, code, &said)
+		}
+	}
+}
+
+// Apps do not start without their image, and the doctor needs some seconds to see that.
+func TestRestoreSaysThatImagesAreMissing(t *testing.T) {
+	layer := []string{"images/sha256:12"}
+	for _, c := range []struct {
+		from                backup.Backup
+		whole, image, files bool
+	}{
+		{from: backup.Backup{Damaged: layer}, whole: true, image: true},
+		{from: backup.Backup{Missing: layer}, whole: true, image: true},
+		{from: backup.Backup{Missing: layer}},
+		{from: backup.Backup{Damaged: []string{"volumes/shop"}}, whole: true, files: true},
+	} {
+		var said strings.Builder
+		p := ui.NewPrinter(&said)
+		printFlaws(p, c.from, c.whole)
+		p.Flush()
+		if strings.Contains(said.String(), "push again") != c.image || strings.Contains(said.String(), "damaged files") != c.files {
+			t.Errorf("%+v: %s", c, &said)
 		}
 	}
 }

@@ -121,6 +121,9 @@ func (b Backup) Advice() (text string) {
 	return text
 }
 
+// IsImagePart reports whether an entry of Missing or Damaged is a part of an image.
+func IsImagePart(part string) bool { return strings.HasPrefix(part, imageDir) }
+
 // clusterPath is the only path of a backup: the id of its cluster. Unlike the name of the program, all versions of
 // restic keep that when they copy or tag a snapshot.
 var clusterPath = regexp.MustCompile(`^/n[a-z2-7]{16}$`)
