@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -109,7 +110,7 @@ func copyOut(ctx context.Context, do action, source, target string, owner shell.
 		_, err = io.Copy(io.Discard, archive) // the padding, and the error if there is one
 	}
 	archive.CloseWithError(err)
-	return err
+	return explainLocal(err)
 }
 
 func copyIn(ctx context.Context, do action, source, target string) error {
@@ -131,9 +132,18 @@ func copyIn(ctx context.Context, do action, source, target string) error {
 	err = do(ctx, shell.ActionUnpack, target, shell.Streams{In: archive, Out: io.Discard, Err: io.Discard})
 	archive.CloseWithError(io.ErrClosedPipe)
 	if local := <-packed; local != nil && !errors.Is(local, io.ErrClosedPipe) {
-		return local
+		return explainLocal(local)
 	}
 	return err
+}
+
+// explainLocal says of a path that does not exist that it is one of this machine.
+func explainLocal(err error) error {
+	var failed *fs.PathError
+	if !errors.As(err, &failed) || !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return model.Errorf(model.CodeNotFound, "there is no %s on this machine", failed.Path).Try("correct the path; the directory above a destination must exist")
 }
 
 // localPath returns the absolute path. A slash at its end stays: it must then be a directory.
