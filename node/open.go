@@ -447,7 +447,7 @@ func (n *Node) openAPI(context.Context) error {
 	}
 	if n.voter != nil {
 		backups := &backup.Service{Config: backup.Config{Node: n.cfg.ID, Store: n.store, Proposer: n.proposer, Sync: n.core.Linearize, Term: n.term, Version: n.version,
-			Keys: n.trust.Secrets, Images: n.blobs, Received: n.blobs.Store, Volumes: n.volumes, Exec: n.shell.Command, Log: n.log}}
+			Keys: n.trust.Secrets, Images: n.blobs, Received: n.blobs.Store, GivenUp: images.GivenUp(n.blobs.Lost), Volumes: n.volumes, Exec: n.shell.Command, Log: n.log}}
 		n.api.Backups = backups
 		n.voter.OnLeadership(backups.Lead)
 	} else {

@@ -20,6 +20,7 @@ import (
 	"appliance/raft/state"
 	"appliance/registry"
 	"appliance/registry/blob"
+	"appliance/registry/ref"
 )
 
 // Config is what a Service needs.
@@ -34,6 +35,8 @@ type Config struct {
 	Images   registry.Blobs
 	Received *blob.Store // where restored images are stored first
 	Volumes  Volumes
+	// GivenUp reports whether no master has a part of an image, and no app of a state needs it. See images.GivenUp.
+	GivenUp func(*state.Snapshot, ref.Digest) bool
 	// Exec runs a command in a task. See shell.Server.Command.
 	Exec func(ctx context.Context, t *model.Task, epoch uint64, args []string, stderr io.Writer) (exitCode int, err error)
 	Log  *slog.Logger

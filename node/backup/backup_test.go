@@ -90,7 +90,8 @@ func newMaster(t *testing.T, name string) *master {
 	fail(err)
 	images := peer.New(peer.Config{Store: blobs, Client: http.DefaultClient, Masters: func() []peer.Master { return []peer.Master{{URL: "https://self", Self: true}} }})
 	m.Service = &Service{Config{Store: m.Cluster.Store, Proposer: m.Cluster, Sync: sync, Term: func() uint64 { return 1 }, Version: "test",
-		Keys: keeper.Secrets, Images: images, Received: blobs, Volumes: shared, Log: log}}
+		Keys: keeper.Secrets, Images: images, Received: blobs, Volumes: shared, Log: log,
+		GivenUp: func(*state.Snapshot, ref.Digest) bool { return false }}}
 	return m
 }
 
@@ -475,6 +476,20 @@ func TestImageThatIsDamagedOnTheDiskIsNotCopied(t *testing.T) {
 	m.create(t, at, 0)
 	if _, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil {
 		t.Errorf("after the repair: %v", err)
+	}
+}
+
+// An image that is built again has another digest, and an old release keeps the lost one in the registry.
+func TestLostImageThatNoAppNeedsIsLeftOut(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	m := newMaster(t, "m")
+	old, needed := m.image(t, "web", "old")[0], m.image(t, "db", "needed")[0]
+	if err := errors.Join(m.Received.Delete(old), m.Received.Delete(needed)); err != nil {
+		t.Fatal(err)
+	}
+	m.GivenUp = func(_ *state.Snapshot, d ref.Digest) bool { return d == old }
+	if b, err := m.Create(t.Context(), at, 0, quiet); err != nil || !slices.Equal(b.Missing, []string{imageDir + string(needed)}) {
+		t.Errorf("%+v %v", b, err)
 	}
 }
 

@@ -149,6 +149,10 @@ func (w *writer) images(ctx context.Context, earlier map[string]restic.File) err
 			continue
 		}
 		err := w.put(ctx, name, func(to io.Writer) error { return w.copyBlob(ctx, d, to) })
+		if errors.Is(err, blob.ErrUnknown) && w.GivenUp(w.then, d) {
+			w.report("leaving out " + name + ", which no master has and no running app needs")
+			continue
+		}
 		if err := w.tolerate(ctx, name, err); err != nil {
 			return err
 		}

@@ -196,6 +196,13 @@ func Lacking(snap *state.Snapshot, lost map[ref.Digest]bool) (apps []string) {
 	return apps
 }
 
+// GivenUp returns a function that reports whether a blob is lost, and Lacking names no app for it.
+func GivenUp(lost func() map[ref.Digest]bool) func(*state.Snapshot, ref.Digest) bool {
+	return func(snap *state.Snapshot, d ref.Digest) bool {
+		return lost()[d] && len(Lacking(snap, map[ref.Digest]bool{d: true})) == 0
+	}
+}
+
 // propose proposes c and converts errors to those of the registry.
 func (x Index) propose(ctx context.Context, c command.Command) error {
 	_, err := command.Do(ctx, x.Proposer, c)

@@ -135,5 +135,9 @@ func TestAppsThatLackTheirImage(t *testing.T) {
 		if got := strings.Join(Lacking(c.Store.Snapshot(), map[ref.Digest]bool{lost: true}), " "); got != want {
 			t.Errorf("without %s: %q, want %q", lost, got, want)
 		}
+		givenUp := GivenUp(func() map[ref.Digest]bool { return map[ref.Digest]bool{lost: true} })
+		if givenUp(c.Store.Snapshot(), lost) != (want == "") || givenUp(c.Store.Snapshot(), "not lost") {
+			t.Errorf("without %s, the wrong blob is given up", lost)
+		}
 	}
 }
