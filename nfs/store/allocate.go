@@ -29,13 +29,7 @@ func (v *Volume) Allocate(ino Ino, off, n uint64) (lsn uint64, err error) {
 		if off+n > MaxFileSize {
 			return syscall.EFBIG
 		}
-		allocating.Lock()
-		defer allocating.Unlock()
-		v.mu.Lock()
-		// Another volume may have taken any amount since the last check.
-		v.space.refresh(v.space.now())
-		err := v.require(v.space.reserve+v.marginWith(max(size, off+n)-size), n/2) // it counts twice, but the log needs none
-		v.mu.Unlock()
+		err := v.mayAllocate(max(size, off+n)-size, n)
 		if err == nil && off+n > size {
 			size = off + n
 			_, err = v.resize(&Record{Op: OpSetAttr, Ino: ino, Set: proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: size}}, f)
@@ -48,6 +42,11 @@ func (v *Volume) Allocate(ino Ino, off, n uint64) (lsn uint64, err error) {
 			return v.fail(err)
 		}
 		v.files.markDirty(f)
+		allocating.Lock() // only now: resize may wait for the copies of this volume
+		defer allocating.Unlock()
+		if err := v.mayAllocate(0, n); err != nil {
+			return err
+		}
 		if err = fallocate(h, 0, off, n); err == unix.ENOSPC {
 			return err
 		}
@@ -57,6 +56,14 @@ func (v *Volume) Allocate(ino Ino, off, n uint64) (lsn uint64, err error) {
 		return 0, err
 	}
 	return v.Commit(ino)
+}
+
+// mayAllocate returns ENOSPC unless the disk has n bytes for a file that grows by some.
+func (v *Volume) mayAllocate(grows, n uint64) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.space.refresh(v.space.now())                             // another volume may have taken any amount since the last check
+	return v.require(v.space.reserve+v.marginWith(grows), n/2) // it counts twice, but the log needs none
 }
 
 // Deallocate makes n bytes at off a hole, which reads as zeros. The size stays. That takes as long as to write the data that
