@@ -20,6 +20,8 @@ const (
 	courtesy = 30
 	// originMemory is how long the requests of a session stay recorded after a restart, or after its client has expired.
 	originMemory = 10 * time.Minute
+	// maxOldSessions limits those sessions. The requests of further ones are forgotten at once.
+	maxOldSessions = 4096
 )
 
 // export is the protocol state of one volume.

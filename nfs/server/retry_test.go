@@ -186,3 +186,18 @@ func TestRetryInAnOldSessionChangesNothing(t *testing.T) {
 		t.Errorf("the retry has %v, and the directory of the other host %v", st, err)
 	}
 }
+
+func TestOldSessionsAreLimited(t *testing.T) {
+	w := newWire(t, t.TempDir())
+	for range maxOldSessions + 1 {
+		w.connect("a")
+		w.x.mu.Lock()
+		w.x.dropClient(w.x.owners["a"])
+		w.x.mu.Unlock()
+	}
+	w.x.mu.Lock()
+	defer w.x.mu.Unlock()
+	if n := len(w.x.oldSess); n != maxOldSessions {
+		t.Errorf("%d are recorded", n)
+	}
+}

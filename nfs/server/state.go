@@ -191,7 +191,11 @@ func (x *export) dropClient(c *client) {
 	}
 	for id, s := range c.sessions {
 		delete(x.sessions, id)
-		x.oldSess[id] = x.o.Now() // a host that was cut off repeats the requests whose replies it lacks
+		if len(x.oldSess) < maxOldSessions {
+			x.oldSess[id] = x.o.Now() // a host that was cut off repeats the requests whose replies it lacks
+		} else {
+			x.vol.Forget(id)
+		}
 		x.dropped = append(x.dropped, s)
 	}
 	x.draining() // forgets those that are idle
