@@ -268,8 +268,8 @@ func (p *Primary) Acked() (lsns []uint64) {
 // the volume over before its restart. Called with mu held.
 func (p *Primary) likely(node string) uint64 { return cmp.Or(p.acked[node], p.began) }
 
-// PreviousEnd returns the time until which the previous primary may answer.
-func (p *Primary) PreviousEnd() time.Time { return p.after }
+// PreviousLeaseEnd returns the time until which the previous primary may answer.
+func (p *Primary) PreviousLeaseEnd() time.Time { return p.after }
 
 // Confirm returns when it is certain that no other node has served the volume before the call, or with an error, as
 // when ctx ends. Then the copies that count also have the log with which this primary began, which no Wait covers.

@@ -64,9 +64,9 @@ func init() {
 var sessionless = map[uint32]bool{proto.OpExchangeID: true, proto.OpCreateSession: true, proto.OpDestroySession: true,
 	proto.OpBindConnToSession: true, proto.OpDestroyClientid: true}
 
-// afterRestart operations may run in a retry of a request from before a restart: they either change
+// inOldSession operations may run in a retry whose session has ended: they either change
 // nothing or were recorded with the request.
-var afterRestart = map[uint32]bool{proto.OpPutfh: true, proto.OpPutrootfh: true, proto.OpSavefh: true,
+var inOldSession = map[uint32]bool{proto.OpPutfh: true, proto.OpPutrootfh: true, proto.OpSavefh: true,
 	proto.OpRestorefh: true, proto.OpLookup: true, proto.OpGetfh: true, proto.OpGetattr: true, proto.OpAccess: true,
 	proto.OpCreate: true, proto.OpRemove: true, proto.OpRename: true, proto.OpLink: true, proto.OpSetattr: true,
 	proto.OpWrite: true, proto.OpSetxattr: true, proto.OpRemovexattr: true, proto.OpAllocate: true, proto.OpDeallocate: true}
@@ -188,7 +188,7 @@ func (c *compound) check(op uint32) (handler, proto.Status) {
 // repeatable reports whether an operation may run in an old session. A change that was not made needs a new one.
 func (c *compound) repeatable(op uint32) bool {
 	_, done := c.x.vol.Done(c.currentOrigin())
-	return afterRestart[op] && (done || !changing[op])
+	return inOldSession[op] && (done || !changing[op])
 }
 
 // room is how many bytes the reply may still grow.

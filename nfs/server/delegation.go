@@ -72,8 +72,8 @@ func (x *export) free(cl *client, cn *conn) bool {
 	return false
 }
 
-// admitted is free for a request. A retry in an old session waits as long as its connection lasts: after NFS4ERR_DELAY the
-// client would send a new request, which would be executed once more.
+// admitted reports whether no other client has the volume for itself. A retry in an old session waits for that as long as its
+// connection lasts: after NFS4ERR_DELAY the client would send a new request, which would be executed once more.
 func (c *compound) admitted() bool {
 	for !c.x.free(c.client, c.conn) {
 		select {

@@ -229,7 +229,7 @@ func (x *export) close(moved bool, checkpoint time.Duration) error {
 	x.wg.Wait()
 	err := x.vol.CloseWithin(checkpoint)
 	if x.primary != nil && !moved { // a primary to which the volume is handed waits for no earlier one
-		time.Sleep(time.Until(x.primary.PreviousEnd()))
+		time.Sleep(time.Until(x.primary.PreviousLeaseEnd()))
 	}
 	return err
 }

@@ -318,7 +318,7 @@ func (v *Volume) fail(err error) error {
 	return err
 }
 
-// Done reports whether an operation was executed before a restart, and returns the inode that it
+// Done reports whether an operation was executed before, and returns the inode that it
 // created. See Origin.
 func (v *Volume) Done(o Origin) (Ino, bool) {
 	v.mu.RLock()
