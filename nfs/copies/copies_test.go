@@ -264,6 +264,28 @@ func TestTwoPrimariesNeverAnswerAtOnce(t *testing.T) {
 	}
 }
 
+// A restart must not shorten the wait after a promotion, and a later one must not delay apps.
+func TestRestartedPrimaryWaitsOnlyForALeaseThatMayRun(t *testing.T) {
+	for ago, waits := range map[time.Duration]bool{0: true, -time.Hour: true, time.Minute: false} {
+		c := newCluster(t)
+		v, first := c.serve("a")
+		first.Close()
+		began := time.Now().Add(-ago)
+		if err := os.Chtimes(filepath.Join(c.copies["a"].dir, "store", "epoch"), began, began); err != nil {
+			t.Fatal(err)
+		}
+		end := time.Now().Add(leaseTime)
+		p, err := Lead(first.Config, v, first.file, 1, nil, end)
+		if err != nil {
+			t.Fatal(err)
+		}
+		p.Close()
+		if got := p.PreviousLeaseEnd(); got.Equal(end) != waits {
+			t.Errorf("%s after its last start it waits until %s", ago, got)
+		}
+	}
+}
+
 // Every acknowledged write is on each copy that the cluster's log calls complete, while copies are
 // lost and return, and the primary is replaced by any of them.
 func TestAcknowledgedWritesSurviveThePrimary(t *testing.T) {

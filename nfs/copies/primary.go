@@ -109,8 +109,8 @@ func (b *batch) release() {
 
 // Lead makes a volume the primary, with records of an epoch from now on (see store.Volume.Lead), and
 // begins to keep copies. file is the content of volume.json. The copies on inSync are complete: nothing
-// is acknowledged without them before Record has said so. The previous primary may answer until after, if
-// that was not this one before a restart.
+// is acknowledged without them before Record has said so. The previous primary may answer until after, unless
+// this one has begun the epoch some seconds ago, before a restart.
 func Lead(c Config, v *store.Volume, file []byte, epoch uint64, inSync []string, after time.Time) (*Primary, error) {
 	if c.Late == 0 {
 		c.Late = DefaultLate
@@ -126,8 +126,9 @@ func Lead(c Config, v *store.Volume, file []byte, epoch uint64, inSync []string,
 	}
 	p.began = v.Position().LSN
 	p.last = &batch{first: p.began + 1, last: p.began, users: 1}
+	waited := time.Since(v.LastLead()) > 2*leaseTime // with room for a coarse time of a file
 	again, err := v.Lead(p, epoch)
-	if again {
+	if again && waited {
 		p.after = time.Time{}
 	}
 	return p, err

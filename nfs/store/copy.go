@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"syscall"
+	"time"
 )
 
 // Position is a place in a volume's log: the last record before it. Equal positions have equal
@@ -147,7 +148,16 @@ func (v *Volume) Lead(ship Shipper, epoch uint64) (again bool, err error) {
 // epochName is the file with the last epoch in which the volume was the primary.
 const epochName = "epoch"
 
-// usedEpoch reads that file. Without one it returns 0.
+// LastLead returns when Lead was last called for this directory, by the wall clock; zero if that is not known.
+func (v *Volume) LastLead() time.Time {
+	info, err := os.Stat(filepath.Join(v.dir, epochName))
+	if err != nil {
+		return time.Time{}
+	}
+	return info.ModTime()
+}
+
+// usedEpoch reads the epoch in that file. Without one it returns 0.
 func usedEpoch(dir string) (uint64, error) {
 	path := filepath.Join(dir, epochName)
 	raw, err := os.ReadFile(path)
