@@ -178,7 +178,7 @@ func (s *Server) moveTarget(ctx context.Context, snap *state.Snapshot, v *model.
 	case name == "":
 		return "", model.Errorf(model.CodeConflict, "volume %s cannot move", v.Name).Because("no other master that answers has a complete copy").Try("see where copies are: appliance volumes")
 	case nodeName(snap, v.Primary) == name:
-		return "", model.Errorf(model.CodeConflict, "%s serves volume %s already", name, v.Name)
+		return "", model.Errorf(model.CodeConflict, "%s serves volume %s already", name, v.Name).Try("name another master with a copy; see which: appliance volumes")
 	case !slices.ContainsFunc(slices.Collect(state.Nodes.All(snap)), func(n *model.Node) bool { return n.Name == name && n.Role == model.RoleMaster }):
 		return "", model.Errorf(model.CodeNotFound, "no master is called %s", name).Try("list the nodes with: appliance status")
 	case !slices.ContainsFunc(v.Members, func(id string) bool { return nodeName(snap, id) == name }):

@@ -200,10 +200,9 @@ func TestBackupWithTooLargeAStateIsNotComplete(t *testing.T) {
 	}
 }
 
-// The store hashes a file only when it first opens it, and a restore refuses a part of an image that has changed since.
-func TestImageThatIsDamagedOnTheDiskIsNotCopied(t *testing.T) {
-	at := Place{Repository: t.TempDir(), Password: "correct horse"}
-	m := newMaster(t, "m")
+// damagedLayer adds an image, and changes its layer "layer" on the disk. The store hashes a file only when it first opens it.
+func (m *master) damagedLayer(t *testing.T) ref.Digest {
+	t.Helper()
 	layer := m.image(t, "web", "layer")[0]
 	content, err := m.Received.Open(layer)
 	if err != nil {
@@ -213,11 +212,36 @@ func TestImageThatIsDamagedOnTheDiskIsNotCopied(t *testing.T) {
 	if err := errors.Join(content.Close(), os.Chmod(path, 0o600), os.WriteFile(path, []byte("lazer"), 0o600), os.Chtimes(path, time.Time{}, content.Modified)); err != nil {
 		t.Fatal(err)
 	}
+	return layer
+}
+
+func TestDamagedImageIsTakenFromAnotherMaster(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	m, other := newMaster(t, "m"), newMaster(t, "other")
+	m.damagedLayer(t)
+	other.image(t, "web", "layer")
+	served := httptest.NewServer(other.Images.(*peer.Service).Handler())
+	defer served.Close()
+	m.Images = peer.New(peer.Config{Store: m.Received, Client: served.Client(),
+		Masters: func() []peer.Master { return []peer.Master{{URL: "https://self", Self: true}, {URL: served.URL}} }})
+	if b, err := m.Create(t.Context(), at, 0, quiet); err != nil || len(b.Missing) > 0 {
+		t.Fatalf("%+v %v", b, err)
+	}
+	if _, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil {
+		t.Error(err)
+	}
+}
+
+// A restore refuses a part of an image that does not have its digest.
+func TestImageThatIsDamagedOnTheDiskIsNotCopied(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	m := newMaster(t, "m")
+	layer := m.damagedLayer(t)
 	said := ""
 	if b, err := m.Create(t.Context(), at, 0, func(line string) { said += line }); err != nil || !slices.Equal(b.Missing, []string{imageDir + string(layer)}) {
 		t.Errorf("%+v %v", b, err)
 	}
-	if !strings.Contains(said, "the next backup") {
+	if !strings.Contains(said, "push the image again") {
 		t.Errorf("it does not say what helps: %s", said)
 	}
 	if _, err := m.Received.Stat(layer); err == nil {

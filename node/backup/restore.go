@@ -266,7 +266,8 @@ func (r *reader) volume(ctx context.Context, name string, out *Restored) error {
 				all = append(all, v.Name)
 			}
 		}
-		return model.Errorf(model.CodeNotFound, "backup %s has no volume %s", out.ID, name).Because("it has: %.1000s", cmp.Or(strings.Join(all, ", "), "none"))
+		return model.Errorf(model.CodeNotFound, "backup %s has no volume %s", out.ID, name).Because("it has: %.1000s", cmp.Or(strings.Join(all, ", "), "none")).
+			Try("name one of these, or another backup: appliance backup list %s", r.place.Repository)
 	}
 	r.report("restoring volume " + name)
 	out.Damaged = slices.DeleteFunc(out.Damaged, func(part string) bool { return part != volumeDir+name })

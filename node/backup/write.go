@@ -148,10 +148,18 @@ func (w *writer) images(ctx context.Context, earlier map[string]restic.File) err
 			w.files[name] = f
 			continue
 		}
-		err := w.put(ctx, name, func(to io.Writer) error { return w.copyBlob(ctx, d, to) })
+		write := func(to io.Writer) error { return w.copyBlob(ctx, d, to) }
+		err := w.put(ctx, name, write)
+		if errors.Is(err, blob.ErrCorrupt) {
+			w.report(name + " was damaged on this master's disk: asking the others for it")
+			err = w.put(ctx, name, write)
+		}
 		if errors.Is(err, blob.ErrUnknown) && w.GivenUp(w.then, d) {
 			w.report("leaving out " + name + ", which no master has and no running app needs")
 			continue
+		}
+		if errors.Is(err, blob.ErrUnknown) {
+			err = fmt.Errorf("%w; start all masters, and if none has it, build or push the image again", err)
 		}
 		if err := w.tolerate(ctx, name, err); err != nil {
 			return err
@@ -171,8 +179,8 @@ func (w *writer) copyBlob(ctx context.Context, d ref.Digest, to io.Writer) error
 	if _, err := io.Copy(io.MultiWriter(to, sum), content); err != nil || ref.FromHash(sum) == d {
 		return err
 	}
-	_ = w.Received.Verify(d) // deletes this master's copy, so that the next backup gets that of another
-	return fmt.Errorf("%w; the next backup takes the copy of another master, and if none has one, build or push the image again", blob.ErrCorrupt)
+	_ = w.Received.Verify(d) // deletes this master's copy, so that the next call gets that of another
+	return blob.ErrCorrupt
 }
 
 // imageBlobs returns the digests of everything in the registry: manifests, configurations, layers.
