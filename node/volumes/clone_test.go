@@ -164,6 +164,29 @@ func TestRestoreAndItsEntry(t *testing.T) {
 	}
 }
 
+// A master that leaves deletes its data, and has looked only for the volumes that the state had before.
+func TestRestoreFailsOnAMasterThatHasLeft(t *testing.T) {
+	for _, early := range []bool{true, false} {
+		c, v := singleMaster(t)
+		c.Must(&command.PutVolume{Volume: model.Volume{Name: "to", ID: "old"}})
+		leave := func() { c.Must(&command.SetNodeStatus{Node: "id-mm1", Status: model.NodeLeft}) }
+		v.Sync = func(context.Context) error {
+			if early && len(v.server.Volumes()) > 1 {
+				leave()
+			}
+			return nil
+		}
+		v.Proposer = proposeFunc(func(ctx context.Context, cmd command.Command) (command.Result, error) {
+			leave()
+			return c.Propose(ctx, cmd)
+		})
+		err := v.Clone(t.Context(), "data", "to", true)
+		if to := state.Volumes.Get(c.Store.Snapshot(), "to"); model.CodeOf(err) != model.CodeConflict || (to.ID == "old") != early {
+			t.Errorf("early %t: %v; the state has %s", early, err, to.Identity())
+		}
+	}
+}
+
 func TestRestoreSparesTheNextVolumeOfItsName(t *testing.T) {
 	c, v := singleMaster(t)
 	c.Must(&command.PutVolume{Volume: model.Volume{Name: "to", ID: "old"}})
