@@ -200,6 +200,18 @@ func (c *Client) Sync(by Caller, dir []byte) error {
 	return err
 }
 
+// Save returns when all changes of a delegation are durable. If there are none, it needs no server.
+func (c *Client) Save(by Caller) error {
+	if err := c.mode.enter(by); err != nil {
+		return err
+	}
+	defer c.mode.leave()
+	if d := c.own.Load(); d != nil {
+		return d.flush(by)
+	}
+	return nil
+}
+
 // Lock acquires a byte-range lock, or returns EAGAIN if there is a conflicting one. An owner that
 // has lost a lock must release it first. Like Unlock it returns ENOLCK if the owner would have more than lockrange.Max ranges.
 func (f *File) Lock(by Caller, owner string, r lockrange.Range) error {

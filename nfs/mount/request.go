@@ -46,6 +46,7 @@ const (
 	opSetlkw      = 33
 	opCreate      = 35
 	opInterrupt   = 36
+	opIoctl       = 39
 	opBatchForget = 42
 	opFallocate   = 43
 	opLseek       = 46
@@ -212,6 +213,8 @@ func (fs *fileSystem) executeOnHandle(r *request) (st fuse.Status) {
 		r.filled(len(list.Bytes()))
 	case opFsyncdir:
 		st = fs.FsyncDir(r.cancel, args[fuse.FsyncIn](r))
+	case opIoctl:
+		st = fs.Ioctl(args[fuse.IoctlIn](r), result[fuse.IoctlOut](r))
 	default:
 		st = fuse.ENOSYS
 	}

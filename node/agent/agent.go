@@ -38,6 +38,8 @@ type Volumes interface {
 	Mount(ctx context.Context, name string) (dir string, err error)
 	// MountLost reports whether the mount that the container of a process has of a volume has ended for good.
 	MountLost(name string, pid int) bool
+	// Save returns when the changes to a volume that only this node has are durable.
+	Save(ctx context.Context, name string) error
 	// MountNFS is Mount for a directory of another NFS server, see model.VolumeMount.
 	MountNFS(ctx context.Context, source string) (dir string, err error)
 	// Ping returns an error if the server of such a directory does not answer: all who use it wait.

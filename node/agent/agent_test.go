@@ -118,6 +118,17 @@ func (m mounted) Mount(context.Context, string) (string, error) { return string(
 // MountLost does as if the volume with this name was.
 func (m mounted) MountLost(name string, _ int) bool { return name == "lost" }
 
+// Save waits while the directory has a file "unsaved", and removes the file "unasked".
+func (m mounted) Save(ctx context.Context, _ string) error {
+	os.Remove(string(m) + "/unasked")
+	for {
+		if _, err := os.Stat(string(m) + "/unsaved"); err != nil || ctx.Err() != nil {
+			return ctx.Err()
+		}
+		time.Sleep(time.Millisecond)
+	}
+}
+
 func (m mounted) MountNFS(ctx context.Context, source string) (string, error) {
 	return string(m), m.Ping(ctx, source)
 }
@@ -319,6 +330,29 @@ func TestTaskThatHasLostAVolumeFails(t *testing.T) {
 	if why := b.task("web.1").Status.Message; !strings.Contains(why, "it has lost volume lost") {
 		t.Errorf("it says %q", why)
 	}
+}
+
+// A node without a task of a volume is fenced, and could not send the changes any more.
+func TestTaskEndsAfterItsChangesAreSaved(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	if err := errors.Join(os.WriteFile(b.dir+"/unsaved", nil, 0o600), os.WriteFile(b.dir+"/unasked", nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	b.start()
+	b.app(model.AppSpec{Image: "web:1", Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}})
+	b.place("web.1")
+	b.state("web.1", model.TaskRunning)
+	b.engine.Exit(containerID("web.1"), 0)
+	b.until("the volume is saved", func() bool { _, err := os.Stat(b.dir + "/unasked"); return err != nil })
+	b.stop()
+	b.start()
+	time.Sleep(200 * time.Millisecond)
+	if task := b.task("web.1"); !task.Live() {
+		t.Errorf("it is %s before its changes are saved", task.Status.State)
+	}
+	os.Remove(b.dir + "/unsaved")
+	b.state("web.1", model.TaskFinished)
 }
 
 func TestRestartedAgentFindsItsContainersAndTheirExits(t *testing.T) {

@@ -29,6 +29,23 @@ func (w *worker) watchMounts(ctx context.Context, claims []model.Claim) {
 	}
 }
 
+// saveTimeout limits how long the end of a task waits for the servers of its volumes. A failover takes less.
+const saveTimeout = 30 * time.Second
+
+// saveVolumes makes the last changes of a task durable. Once it has ended, the node may be fenced before it has sent them.
+func (w *worker) saveVolumes(ctx context.Context) {
+	limited, cancel := context.WithTimeout(ctx, saveTimeout)
+	defer cancel()
+	for _, c := range w.a.claims(&w.task, &w.spec) {
+		if w.a.cfg.Volumes == nil || c.ReadOnly {
+			continue
+		}
+		if err := w.a.cfg.Volumes.Save(limited, c.Volume); err != nil && ctx.Err() == nil {
+			w.log.Warn("the last changes of a task that were not synced may be lost", "volume", c.Volume, "err", err)
+		}
+	}
+}
+
 // nfsCheck is the time between two connections to the NFS servers of a task.
 const nfsCheck = 30 * time.Second
 

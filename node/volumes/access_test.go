@@ -1,11 +1,16 @@
 package volumes
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"net"
 	"os"
+	"path/filepath"
 	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"appliance/nfs/client"
 	"appliance/nfs/mount"
@@ -105,6 +110,55 @@ func TestPreviousWriterIsFencedBeforeTheNextHasAccess(t *testing.T) {
 				t.Error("the previous writer has access after the next one")
 			}
 		})
+	}
+}
+
+// A job renames its result and ends while the agent restarts. The next task, on another node, has this one fenced.
+func TestLastChangesOfATaskReachTheNext(t *testing.T) {
+	needs.Root(t)
+	needs.Device(t, "/dev/fuse")
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	first, next := all["mm1"].Service, all["mm2"].Service
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm2", InSync: []string{"id-mm2"}}})
+	eventually(t, "it is served", func() bool { return next.server.Serves("data@1") })
+	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}})
+	c.Run("db.1", "/test/db", "mm1")
+	serveMounts(t, next)
+	var err error
+	first.listener, err = net.Listen("unix", first.socket())
+	must(err)
+	agent, stop := context.WithCancel(t.Context())
+	var running errgroup.Group
+	running.Go(func() error { return first.ServeMounts(agent) })
+	dir, err := first.Mount(t.Context(), "data")
+	defer mount.ForceUnmount(t.Context(), first.stateDir(), dir)
+	must(err)
+	eventually(t, "it has the volume for itself", func() bool {
+		logs, _ := filepath.Glob(first.stateDir() + "/*.log")
+		text, _ := os.ReadFile(logs[0])
+		return bytes.Contains(text, []byte("alone"))
+	})
+	must(os.WriteFile(dir+"/part", []byte("result"), 0o644))
+
+	stop()
+	must(errors.Join(running.Wait(), os.Rename(dir+"/part", dir+"/done")))
+	time.Sleep(400 * time.Millisecond) // the mount waits longer between its attempts
+	serveMounts(t, first)
+	must(first.Save(t.Context(), "data"))
+	c.Status("mm1", model.NodeDown)
+	c.Run("db.2", "/test/db", "mm2")
+	dir, err = next.Mount(t.Context(), "data")
+	defer mount.ForceUnmount(t.Context(), next.stateDir(), dir)
+	must(err)
+	if got, err := os.ReadFile(dir + "/done"); string(got) != "result" {
+		t.Errorf("the next task reads %q, %v", got, err)
 	}
 }
 

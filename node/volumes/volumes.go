@@ -199,6 +199,14 @@ func (v *Service) MountLost(name string, pid int) bool {
 	return vol != nil && !vol.Local && v.spec(vol.Identity()).LostBy(pid)
 }
 
+// Save implements agent.Volumes.
+func (v *Service) Save(ctx context.Context, name string) error {
+	if vol := state.Volumes.Get(v.Store.Snapshot(), name); vol != nil {
+		return v.spec(vol.Identity()).Save(ctx)
+	}
+	return nil
+}
+
 // clientEnv is a variable of the node's environment. With "kernel" volumes are
 // mounted with the kernel's NFS client, if there is one.
 const clientEnv = "APPLIANCE_VOLUME_CLIENT"
