@@ -311,6 +311,23 @@ func TestMountEndsWithItsContext(t *testing.T) {
 	}
 }
 
+func TestMountDoesNotWaitForAnotherVolume(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	away := v.spec(2)
+	away.Endpoint += ".away"
+	ctx, cancel := context.WithCancel(t.Context())
+	waited := make(chan error)
+	go func() { waited <- Mount(ctx, away) }()
+	soon(t, "its process starts", func() error { _, err := os.Stat(away.lockFile()); return err })
+	v.mount(1)
+	must(t, errors.Join(Revive(ctx, away.StateDir), Release(ctx, v.spec(3))))
+	cancel()
+	if err := <-waited; !errors.Is(err, context.Canceled) {
+		t.Errorf("they have waited for the end of this: %v", err)
+	}
+}
+
 // A thread sees each change of either host at once, also right after a system call that ends with a lookup.
 func TestAttributesAreNeverOld(t *testing.T) {
 	t.Parallel()

@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"sync"
@@ -184,17 +183,14 @@ func (st Status) revive(ctx context.Context) error {
 // the users of the mounts wait.
 func Revive(ctx context.Context, stateDir string) error {
 	list, err := List(stateDir)
-	if err != nil || len(list) == 0 {
-		return err
-	}
-	unlock, err := lockFile(filepath.Join(stateDir, mountsLock), unix.LOCK_EX)
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	var errs []error
+	errs := []error{err}
 	for _, st := range list {
-		errs = append(errs, st.revive(ctx))
+		unlock, err := st.lock()
+		if err == nil {
+			err = st.revive(ctx)
+			unlock()
+		}
+		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }

@@ -90,12 +90,13 @@ func (s Spec) check() error {
 // owner returns the NFS client identifier of a FUSE mount: each mount is a separate client.
 func (s Spec) owner() string { return s.ClientID + "/" + s.Volume + s.Target }
 
-func (s Spec) base() string {
+func (s Spec) number() uint64 {
 	h := fnv.New64a()
 	io.WriteString(h, s.Target)
-	return filepath.Join(s.StateDir, fmt.Sprintf("mount-%016x", h.Sum64()))
+	return h.Sum64()
 }
 
+func (s Spec) base() string      { return filepath.Join(s.StateDir, fmt.Sprintf("mount-%016x", s.number())) }
 func (s Spec) stateFile() string { return s.base() + ".json" }
 func (s Spec) lockFile() string  { return s.base() + ".lock" }
 func (s Spec) logFile() string   { return s.base() + ".log" }
@@ -352,7 +353,8 @@ func mountsOf(process string, filter mountinfo.FilterFunc) []*mountinfo.Info {
 	return all
 }
 
-// lock validates the spec and locks out other mounts and releases with its state directory.
+// lock validates the spec and locks out other mounts and releases of its target. Each target has one byte of a file: its
+// holder may wait for a server, which must not delay other volumes.
 func (s Spec) lock() (unlock func(), err error) {
 	if err := s.check(); err != nil {
 		return nil, err
@@ -360,15 +362,17 @@ func (s Spec) lock() (unlock func(), err error) {
 	if err := os.MkdirAll(s.StateDir, 0o755); err != nil {
 		return nil, fmt.Errorf("mount %s: %w", s.Volume, err)
 	}
-	return lockFile(filepath.Join(s.StateDir, mountsLock), unix.LOCK_EX)
+	return lockFile(filepath.Join(s.StateDir, mountsLock), func(fd uintptr) error {
+		return unix.FcntlFlock(fd, unix.F_OFD_SETLKW, &unix.Flock_t{Type: unix.F_WRLCK, Start: int64(s.number() >> 1), Len: 1})
+	})
 }
 
-func lockFile(path string, how int) (unlock func(), err error) {
+func lockFile(path string, lock func(fd uintptr) error) (unlock func(), err error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Flock(int(f.Fd()), how); err != nil {
+	if err := lock(f.Fd()); err != nil {
 		f.Close()
 		return nil, fmt.Errorf("lock %s: %w", path, err)
 	}
