@@ -36,3 +36,21 @@ func TestSavedChangesNeedNoHost(t *testing.T) {
 	v.start()
 	wantContent(t, v.mount(1)+"/f", "result")
 }
+
+// The end of a task must not wait for a server to which the host has nothing to send.
+func TestSaveWithoutChangesNeedsNoServer(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	s := v.spec(1)
+	s.Kernel = false
+	must(t, Mount(t.Context(), s))
+	for _, dir := range []string{v.mount(2), v.mount(1), v.mount(2)} {
+		must(t, os.WriteFile(dir+"/f", []byte("shared"), 0o644))
+	}
+	v.kill()
+	defer v.start()
+	time.Sleep(100 * time.Millisecond) // no attributes are cached any more
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+	must(t, s.Save(ctx))
+}
