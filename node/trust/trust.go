@@ -167,7 +167,7 @@ func (k *Keeper) reconcile(ctx context.Context, snap *state.Snapshot) error {
 		return nil
 	}
 	t := c.Trust
-	err := errors.Join(k.updateCAs(ctx, t), k.fetchKeys(ctx, t), k.settleGossip(ctx, t))
+	err := errors.Join(k.updateCAs(ctx, t), k.fetchKeys(ctx, snap, t), k.settleGossip(ctx, t))
 	if use := t.CA.Use(); use == pki.DigestOf(k.Keys.CA()).String() || k.isCurrent(ctx, t) {
 		k.Keys.Want(use) // not from an old state, whose CA the others may not trust any more
 	}
@@ -209,8 +209,9 @@ func (k *Keeper) updateCAs(ctx context.Context, t *model.Trust) error {
 // trustCAs saves the CAs and trusts them.
 func (k *Keeper) trustCAs(bundle []byte) error { return k.Keys.Trust(bundle, k.dir.SaveBundle) }
 
-// fetchKeys copies the private keys that a master should have.
-func (k *Keeper) fetchKeys(ctx context.Context, t *model.Trust) error {
+// fetchKeys copies the private keys that a master should have: those of the rings, and those that restored secrets still
+// have. The leader needs these to encrypt them again, and only the master that has restored them may hold them.
+func (k *Keeper) fetchKeys(ctx context.Context, snap *state.Snapshot, t *model.Trust) error {
 	if k.ca == nil {
 		return nil
 	}
@@ -218,12 +219,16 @@ func (k *Keeper) fetchKeys(ctx context.Context, t *model.Trust) error {
 	if err != nil {
 		return err
 	}
+	want := slices.Concat(t.CA.Keys, t.Seal.Keys)
+	for s := range state.Secrets.All(snap) {
+		if s.Key != "" && !slices.ContainsFunc(want, func(key model.TrustKey) bool { return key.ID == s.Key }) {
+			want = append(want, model.TrustKey{ID: s.Key})
+		}
+	}
 	var failed error
-	for _, r := range []*model.Ring{&t.CA, &t.Seal} {
-		for _, key := range r.Keys {
-			if !slices.Contains(have, key.ID) {
-				failed = errors.Join(failed, k.fetchKey(ctx, key))
-			}
+	for _, key := range want {
+		if !slices.Contains(have, key.ID) {
+			failed = errors.Join(failed, k.fetchKey(ctx, key))
 		}
 	}
 	return failed

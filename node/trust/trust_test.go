@@ -537,3 +537,29 @@ func TestSecretsOfASnapshotFromBeforeARotationAreReadable(t *testing.T) {
 		}
 	}
 }
+
+// A master that restores a backup can be killed before it has encrypted the secrets again, and it may never lead.
+func TestKeyOfSecretsThatOneMasterHasReachesTheLeader(t *testing.T) {
+	w, mm1 := newTestCluster(t)
+	cfg, err := w.join("mm2", model.RoleMaster, w.token(mm1, model.RoleMaster))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, lost := newTestCluster(t)
+	secret, err := lost.Secrets.Next("test", "db", []byte("as it was"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	key, err := lost.dir.Key(secret.Key)
+	if err := errors.Join(err, cfg.PKI().SaveKey(secret.Key, key)); err != nil {
+		t.Fatal(err)
+	}
+	w.Must(&command.PutSecret{Secret: *secret})
+	w.start(cfg, w.Store)
+	go mm1.Lead(t.Context())
+	stored := func() *model.Secret { return state.Secrets.Get(w.Store.Snapshot(), secret.ID()) }
+	w.until("the secret has the cluster's key", func() bool { return stored().Key == w.trust().Seal.Active })
+	if got, err := mm1.Secrets.Open(stored()); err != nil || string(got) != "as it was" {
+		t.Errorf("%q: %v", got, err)
+	}
+}
