@@ -156,12 +156,15 @@ func (s *Secrets) ofTask(r *http.Request, id string) (map[string][]byte, error) 
 // Fetch gets the secrets of a task of this node from a master, by name.
 func (s *Secrets) Fetch(ctx context.Context, task string) (map[string][]byte, error) {
 	failed := error(model.Errorf(model.CodeUnavailable, "no master is known"))
+	var refusal *model.Error // says more than that another master is away
 	for _, addr := range s.trust.Masters() {
 		values, err := s.ask(ctx, addr, task)
 		if err == nil {
 			return values, nil
 		}
-		failed = err
+		if errors.As(err, &refusal) || refusal == nil {
+			failed = err
+		}
 		if code := model.CodeOf(err); code == model.CodeNotFound || code == model.CodeDenied {
 			break // other masters would answer the same
 		}

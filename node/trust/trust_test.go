@@ -563,3 +563,23 @@ func TestKeyOfSecretsThatOneMasterHasReachesTheLeader(t *testing.T) {
 		t.Errorf("%q: %v", got, err)
 	}
 }
+
+func TestMasterThatIsAwayDoesNotHideWhyASecretCannotBeRead(t *testing.T) {
+	w, mm1 := newTestCluster(t)
+	cfg, err := w.join("ms1", model.RoleAgent, w.token(mm1, model.RoleAgent))
+	if err != nil {
+		t.Fatal(err)
+	}
+	ms1, now := w.start(cfg, w.Store), time.Now()
+	w.Must(&command.PutSecret{Secret: model.Secret{Name: "db", Version: 1, Key: "seal-lost", Wrapped: []byte("key")}})
+	w.Must(&command.CreateRelease{Release: model.Release{App: "/test/web", Spec: model.AppSpec{ID: "/test/web", Image: "web", Secrets: map[string]string{"DB": "db"}}, CreatedAt: now},
+		Instances: 1, Deployment: model.Deployment{ID: "d" + pki.NewID(), Kind: "deploy", StartedAt: now}})
+	w.Must(&command.CreateTasks{Tasks: []model.Task{{ID: "test_web.1", App: "/test/web", Release: 1, Env: "test"}}})
+	w.Must(&command.Place{Placements: []model.Placement{{Task: "test_web.1", Node: cfg.ID}}})
+	w.mu.Lock()
+	w.masters = append(w.masters, "127.0.0.1:1")
+	w.mu.Unlock()
+	if _, err := ms1.Secrets.Fetch(t.Context(), "test_web.1"); err == nil || !strings.Contains(err.Error(), "seal-lost") {
+		t.Error(err)
+	}
+}
