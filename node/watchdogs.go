@@ -14,6 +14,7 @@ import (
 	"appliance/node/health"
 	"appliance/node/images"
 	"appliance/node/pressure"
+	"appliance/node/trust"
 )
 
 // openWatchdogs starts the watchdogs and the links, and serves the findings to the others.
@@ -81,9 +82,10 @@ func (n *Node) readMore(s *doctor.Sample) {
 		s.Conflict = err.Error()
 	}
 	s.Damaged, s.Unserved = slices.Clone(n.volumes.Damaged()), n.volumes.Faults()
-	s.Quotas, s.NoImage = n.volumes.Quotas(), nil
+	s.Quotas, s.NoImage, s.NoKey = n.volumes.Quotas(), nil, nil
 	if n.leads() {
 		s.NoImage = images.Lacking(n.store.Snapshot(), n.blobs.Lost())
+		s.NoKey = trust.Unreadable(n.store.Snapshot())
 	}
 	if n.voter != nil {
 		at, index := archives.Newest(n.cfg.Dir(config.SnapshotDir))

@@ -38,6 +38,8 @@ const (
 	// beatHold allows a node that starts without masters to meet the others.
 	beatHold = 30 * time.Second
 	partHold = 5 * time.Second
+	// keyHold allows masters to fetch a key and report it.
+	keyHold = 30 * time.Second
 )
 
 func checkCerts(s *Sample, _ Previous) []Finding {
@@ -189,6 +191,15 @@ func checkImages(s *Sample, _ Previous) []Finding {
 	return []Finding{{Code: LostImage, Severity: Error, hold: partHold, What: "no master has the whole image of " + count(len(s.NoImage), "app") + ": " + some(s.NoImage),
 		Why: "the state was restored without the images, or their last copy is lost; such an app starts only on nodes that still have its image",
 		Fix: "build or push each image again, unless it is of another registry; then deploy its app again"}}
+}
+
+func checkSecrets(s *Sample, _ Previous) []Finding {
+	if len(s.NoKey) == 0 {
+		return nil
+	}
+	return []Finding{{Code: LostKey, Severity: Error, hold: keyHold, What: "no master that answers has the key of " + count(len(s.NoKey), "secret") + ": " + some(s.NoKey),
+		Why: "the state was restored without that key, or its only master is away; no instance that needs such a secret can start",
+		Fix: "start that master, or copy pki/keys/seal-*.key from the data directory of a former one to that of a master; or store each secret again: appliance secret put NAME --env ENV"}}
 }
 
 func checkVolumes(s *Sample, _ Previous) []Finding {

@@ -36,6 +36,7 @@ const (
 	FewCopies   Code = 56
 	VolumeFull  Code = 57
 	LostImage   Code = 58
+	LostKey     Code = 59
 
 	OtherVersion Code = 60
 	PartDown     Code = 61
@@ -56,6 +57,7 @@ var titles = map[Code]string{
 	MastersAway: "the masters do not answer", StaleState: "the node has no contact with the masters", IDConflict: "two nodes use the same identity",
 	OldSnapshot: "there is no recent snapshot", DamagedFile: "a file is damaged", VolumeAway: "a volume is not available", OneCopy: "a volume has one copy only", OldBackup: "there is no recent backup", OtherVersion: "nodes run different versions", PartDown: "a part of the node does not work",
 	Unserved: "a master cannot serve a volume", FewCopies: "volumes lack a copy", VolumeFull: "a volume is full or almost full", LostImage: "images of apps are lost",
+	LostKey:    "secrets cannot be decrypted",
 	BrokenLink: "a link between nodes is broken", SilentNode: "a node does not answer", NoAnswer: "a node does not send its findings",
 	Diverged: "a node's state differs from the others'",
 }
@@ -70,4 +72,4 @@ func (c Code) Title() string {
 
 // Checks lists what is examined, for display.
 var Checks = []string{"disk", "inodes", "log writes", "clock", "processors", "file descriptors", "memory", "certificates", "masters", "state",
-	"snapshots", "files", "volumes", "images", "backups", "versions", "parts", "links", "nodes", "state hashes"}
+	"snapshots", "files", "volumes", "images", "secrets", "backups", "versions", "parts", "links", "nodes", "state hashes"}

@@ -101,6 +101,7 @@ func TestExamine(t *testing.T) {
 			s.Volumes = []Volume{{Name: "notes", Alive: 2, Possible: 2, Wanted: 3}, {Name: "shop", Alive: 2, Possible: 2, Wanted: 3}}
 		}, "D056 warning"},
 		{"a lost image", func(s *Sample) { s.NoImage = []string{"/test/web"} }, "D058 error"},
+		{"a lost key", func(s *Sample) { s.NoKey = []string{"test/db"} }, "D059 error"},
 		{"a stopped volume", func(s *Sample) { s.Unserved = []VolumeFault{{"notes", "its data is gone", "put it back"}} }, "D055 error"},
 		{"a volume of the only master", func(s *Sample) {
 			s.Volumes = []Volume{{Name: "notes", Complete: []string{"mm1"}, Alive: 1, Possible: 1}}

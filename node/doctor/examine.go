@@ -2,7 +2,7 @@ package doctor
 
 // own are the checks of a node by itself. Every node runs them; a checkup
 // collects their findings.
-var own = []func(*Sample, Previous) []Finding{checkDisks, checkLog, checkClock, checkLoad, checkFiles, checkMemory, checkCerts, checkState, checkSnapshot, checkDamage, checkUnserved, checkQuotas, checkImages, checkParts}
+var own = []func(*Sample, Previous) []Finding{checkDisks, checkLog, checkClock, checkLoad, checkFiles, checkMemory, checkCerts, checkState, checkSnapshot, checkDamage, checkUnserved, checkQuotas, checkImages, checkSecrets, checkParts}
 
 // shared are the checks of the cluster. Nodes may see it differently; a checkup
 // reports what the node that was asked sees.

@@ -30,6 +30,7 @@ type Sample struct {
 	Unserved []VolumeFault
 	Quotas   []Quota  // of the volumes whose primary this node is
 	NoImage  []string // apps whose image no master has; only the leader tells
+	NoKey    []string // secrets whose key no master that answers has; only the leader tells
 	Backup   Backup
 	Version  string
 	Nodes    []Member // without those that have left

@@ -10,6 +10,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -102,6 +103,22 @@ func (s *Secrets) Open(secret *model.Secret) ([]byte, error) {
 		return nil, model.Errorf(model.CodeInternal, "secret %s is damaged", secret.ID()).Because("%v", err).Try("store it again with appliance secret put")
 	}
 	return value, nil
+}
+
+// Unreadable returns the ids of the secrets whose key no ready master has reported, none before the first has reported any.
+func Unreadable(snap *state.Snapshot) (ids []string) {
+	var held []string
+	for n := range state.Masters(snap) {
+		if n.Status == model.NodeReady && n.Trust != nil {
+			held = append(held, n.Trust.Keys...)
+		}
+	}
+	for s := range state.Secrets.All(snap) {
+		if len(held) > 0 && !slices.Contains(held, s.Key) {
+			ids = append(ids, s.ID())
+		}
+	}
+	return ids
 }
 
 // serve answers a node that is about to start a task: with the secrets that the

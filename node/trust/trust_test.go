@@ -583,3 +583,20 @@ func TestMasterThatIsAwayDoesNotHideWhyASecretCannotBeRead(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestSecretIsUnreadableUntilAMasterHasItsKey(t *testing.T) {
+	w, mm1 := newTestCluster(t)
+	_, lost := newTestCluster(t)
+	own, ownErr := mm1.Secrets.Next("test", "own", []byte("value"))
+	foreign, err := lost.Secrets.Next("test", "foreign", []byte("value"))
+	if err := errors.Join(ownErr, err); err != nil {
+		t.Fatal(err)
+	}
+	w.Must(&command.PutSecret{Secret: *own}, &command.PutSecret{Secret: *foreign})
+	w.until("it is named", func() bool { return slices.Equal(Unreadable(w.Store.Snapshot()), []string{foreign.ID()}) })
+	key, err := lost.dir.Key(foreign.Key)
+	if err := errors.Join(err, mm1.dir.SaveKey(foreign.Key, key), mm1.reconcile(t.Context(), w.Store.Snapshot())); err != nil {
+		t.Fatal(err)
+	}
+	w.until("none is named", func() bool { return len(Unreadable(w.Store.Snapshot())) == 0 })
+}
