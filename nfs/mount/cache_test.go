@@ -315,8 +315,14 @@ func TestLockOfOneFileGuardsAnother(t *testing.T) {
 
 func TestWriteIsReadBackWhileItsPageIsDroppedAndRead(t *testing.T) {
 	withAnotherWriter(t, func(t *testing.T, here, there [2]*os.File) {
-		readBack(t, here[0], func() { there[1].WriteAt([]byte{1}, 0); lock(here[1], unix.F_RDLCK) })
+		readBack(t, here[0], os.Getpagesize(), func() { there[1].WriteAt([]byte{1}, 0); lock(here[1], unix.F_RDLCK) })
 	})
+}
+
+// The file was open before the second host came, so its pages are dropped after each use.
+func TestWriteToAPartOfAPageIsReadBackBesideAWriter(t *testing.T) {
+	cached, _ := cachedAndOther(t)
+	readBack(t, cached, 100, func() { time.Sleep(dropAfter) })
 }
 
 func TestWriteIsReadBackBesideAnAppender(t *testing.T) {
@@ -325,14 +331,14 @@ func TestWriteIsReadBackBesideAnAppender(t *testing.T) {
 	appender, err := os.OpenFile(f.Name(), os.O_RDWR|os.O_APPEND, 0)
 	must(t, err)
 	defer appender.Close()
-	readBack(t, f, func() { appender.ReadAt(make([]byte, 1), 0); time.Sleep(3 * dropAfter) })
+	readBack(t, f, os.Getpagesize(), func() { appender.ReadAt(make([]byte, 1), 0); time.Sleep(3 * dropAfter) })
 }
 
 // The kernel drops the pages of a file by itself when that is opened for appending.
 func TestWriteIsReadBackWhileAppendersCome(t *testing.T) {
 	dir, _ := besideAReader(t)
 	f := openReadWrite(t, dir+"/f")
-	readBack(t, f, func() {
+	readBack(t, f, os.Getpagesize(), func() {
 		if appender, err := os.OpenFile(f.Name(), os.O_WRONLY|os.O_APPEND, 0); err == nil {
 			appender.Close()
 		}
@@ -353,12 +359,12 @@ func together(t *testing.T, loops ...func()) {
 	all.Wait()
 }
 
-// readBack writes and reads a page for a while. Other threads read it, too, and have it dropped.
-func readBack(t *testing.T, f *os.File, drop func()) {
+// readBack writes and reads n bytes of a page for a while. Other threads read it, too, and have it dropped.
+func readBack(t *testing.T, f *os.File, n int, drop func()) {
 	var i byte
 	together(t, drop, func() { f.ReadAt(make([]byte, 1), 0) }, func() {
 		i++
-		_, err := f.WriteAt(bytes.Repeat([]byte{i}, os.Getpagesize()), 0)
+		_, err := f.WriteAt(bytes.Repeat([]byte{i}, n), 0)
 		var got [1]byte
 		if _, failed := f.ReadAt(got[:], 0); failed != nil || got[0] != i {
 			t.Errorf("wrote %d and read %d, %v", i, got[0], errors.Join(err, failed))

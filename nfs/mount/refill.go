@@ -83,7 +83,7 @@ func (fs *fileSystem) filling(thread uint32, h *handle, off uint64, n int) {
 // refused write they have data that the volume lacks.
 //
 // If the write ends in a page that was not cached, that is locked until the reply. It is not known whether it was, so the
-// wait is short. Without a version that is the usual case, and this page is left to forget.
+// wait is short.
 func (fs *fileSystem) repair(thread uint32, ino, off, end uint64, refused bool) {
 	page, limit := uint64(os.Getpagesize()), repairTime
 	fs.mu.Lock()
@@ -91,9 +91,6 @@ func (fs *fileSystem) repair(thread uint32, ino, off, end uint64, refused bool) 
 	unlocked := end
 	if end%page != 0 || end-off < page { // the last page is written in part
 		unlocked = (end - 1) &^ (page - 1)
-	}
-	if d.version.Open == 0 {
-		end = unlocked
 	}
 	from, to := end, off
 	if refused {
