@@ -209,12 +209,21 @@ func (fs *fileSystem) dropSoon(ino uint64, d *cachedData, off, end uint64) {
 	})
 }
 
-// outdate has the next open drop the cached data of a file. Before Linux 6.6 a direct write does not change it.
-func (fs *fileSystem) outdate(ino uint64) {
+// outdate is called before the reply to a direct write, and has the next open drop the cached data of the file. Before Linux 6.6
+// such a write does not change the cache, and later kernels may drop its pages only before it, when a map can read them again.
+// So those of direct handles are dropped now, unless that must not wait. Files with other handles are left to forget.
+func (fs *fileSystem) outdate(ino, off, end uint64, mayWait bool) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	if n := fs.nodes[ino]; n != nil {
-		n.data.outdated = true
+	n := fs.nodes[ino]
+	if n == nil {
+		return
+	}
+	d := &n.data
+	if d.outdated = true; mayWait && d.opens == 0 && d.direct.exist && off < end {
+		d.due++
+		fs.dropRange(ino, d, off, end)
+		d.due--
 	}
 }
 

@@ -457,3 +457,29 @@ func TestWriteDoesNotWaitAfterAReadOfItsThread(t *testing.T) {
 	}
 	t.Error("each write has waited")
 }
+
+// bbolt and LMDB write with pwrite(2), and their other threads read through a map. Newer kernels see to that by
+// themselves; Linux 6.1 does not.
+func TestWriteIsReadBackThroughAMapBesideAWriter(t *testing.T) {
+	cached, _ := cachedAndOther(t)
+	name := cached.Name()
+	must(t, cached.Close())
+	f := openReadWrite(t, name)
+	must(t, f.Truncate(4))
+	m, err := unix.Mmap(int(f.Fd()), 0, 4, unix.PROT_READ, unix.MAP_SHARED)
+	if errors.Is(err, unix.ENODEV) { // before Linux 6.6
+		m, err = unix.Mmap(int(f.Fd()), 0, 4, unix.PROT_READ, unix.MAP_PRIVATE)
+	}
+	must(t, err)
+	defer unix.Munmap(m)
+	out, other := openReadWrite(t, t.TempDir()+"/out"), openReadWrite(t, t.TempDir()+"/other")
+	var i byte
+	together(t, func() { other.WriteAt(m, 0) }, func() { // in system calls, since a thread that waits for a page stops Go's collector
+		i++
+		_, err := f.WriteAt([]byte{i}, 0)
+		_, mapped := out.WriteAt(m, 0)
+		if got := first(t, out); errors.Join(err, mapped) != nil || got != i {
+			t.Errorf("wrote %d and read %d, %v", i, got, errors.Join(err, mapped))
+		}
+	})
+}

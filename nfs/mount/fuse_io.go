@@ -183,7 +183,7 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 		err = h.f.Commit(w)
 	}
 	if h.flags&fuse.FOPEN_DIRECT_IO != 0 {
-		fs.outdate(h.ino)
+		fs.outdate(h.ino, in.Offset, in.Offset+uint64(len(data)), !paged && err == nil)
 	} else if !paged {
 		fs.repair(in.Pid, h.ino, in.Offset, in.Offset+uint64(len(data)), err != nil)
 	}
