@@ -247,6 +247,9 @@ clusters. It is enough if the repository can be read.`,
 				p.Line("%s gets what its backup.before has written; if that freezes it, run its backup.after yourself, with appliance exec", app)
 			}
 			printNotRestored(p, out.VIP, out.Tokens)
+			if out.Unscheduled {
+				p.Line("this cluster makes no backups until you schedule them again: appliance backup schedule REPOSITORY")
+			}
 			printFlaws(p, out.Backup, *volume == "")
 		})
 	}

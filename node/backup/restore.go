@@ -33,6 +33,8 @@ type Restored struct {
 	Frozen  []string `json:"frozen,omitempty"` // apps whose command after the copy had not run when their volumes were copied
 	VIP     string   `json:"vip,omitempty"`    // that the other cluster had, and this one does not have
 	Tokens  int      `json:"tokens,omitempty"` // for the API; they name the CA of the other cluster
+	// Unscheduled says that the other cluster made backups at fixed times, and this one does not.
+	Unscheduled bool `json:"unscheduled,omitempty"`
 }
 
 // Restore fills this cluster, which must be empty, from a backup: that with the id, or the newest if
@@ -216,12 +218,16 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 		return err
 	}
 	out.Apps, out.Tokens, out.VIP = state.Apps.Count(then), state.APITokens.Count(then), command.OtherVIP(r.Store.Snapshot(), then)
-	out.Frozen = frozenIn(then, out.Volumes)
+	out.Frozen, out.Unscheduled = frozenIn(then, out.Volumes), hasSchedule(then) && !hasSchedule(r.Store.Snapshot())
 	// Parts that were here for more than an hour before the state named them may be gone.
 	if err := errors.Join(r.reseal(ctx), r.images(ctx, out)); err != nil {
 		return model.Errorf(model.CodeUnavailable, "the cluster was restored, but not completely").Because("%v", err).Try("see what is missing: appliance doctor")
 	}
 	return nil
+}
+
+func hasSchedule(s *state.Snapshot) bool {
+	return slices.ContainsFunc(slices.Collect(state.Clusters.All(s)), func(c *model.Cluster) bool { return c.BackupEvery > 0 })
 }
 
 // resealTime limits reseal.

@@ -154,6 +154,18 @@ func TestRestoreKeepsHistoryAndDeadlines(t *testing.T) {
 	}
 }
 
+// The timer was on a lost machine, and the doctor would warn only after a week.
+func TestRestoreSaysThatTheScheduleIsGone(t *testing.T) {
+	for _, every := range []time.Duration{0, time.Hour} {
+		at, lost := Place{Repository: t.TempDir(), Password: "correct horse"}, newMaster(t, "lost")
+		lost.Must(&command.ExpectBackups{Every: model.Duration(every)})
+		lost.create(t, at, 0)
+		if out, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil || out.Unscheduled != (every > 0) {
+			t.Errorf("every %s: %+v %v", every, out, err)
+		}
+	}
+}
+
 // An app has deleted its data, in a cluster that is in use.
 func TestRestoreOneVolume(t *testing.T) {
 	link := filepath.Join(t.TempDir(), "backup")
