@@ -38,7 +38,7 @@ func (v *volume) fill() (free func()) {
 	defer f.Close()
 	var st unix.Statfs_t
 	must(v.t, unix.Statfs(v.dir, &st))
-	must(v.t, unix.Fallocate(int(f.Fd()), 0, 0, int64(st.Bavail)*st.Bsize-int64(serverOptions().Reserve)*3/8))
+	needs.Space(v.t, f, int64(st.Bavail)*st.Bsize-int64(serverOptions().Reserve)*3/8)
 	time.Sleep(1100 * time.Millisecond) // the server looks once a second
 	return func() { must(v.t, os.Remove(f.Name())) }
 }
@@ -94,8 +94,8 @@ fd = os.open(sys.argv[1], os.O_RDWR)
 m = mmap.mmap(fd, 0)
 def step(): print(flush=True); input()
 def drop(): m.madvise(mmap.MADV_DONTNEED); os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
-m[0] = ord("n")
 step()
+m[0] = ord("n") # only now, since the kernel may write it at any time
 try: m.flush()
 except OSError: step()
 if sys.argv[2] == "exit": sys.exit()

@@ -213,6 +213,16 @@ func removedFile(t *testing.T, a, b string) {
 	}
 }
 
+// mapsDirectFiles reports whether this is Linux 6.6 or later, whose FUSE has shared maps also beside a host that writes.
+func mapsDirectFiles(t *testing.T) bool {
+	var major, minor int
+	var name unix.Utsname
+	must(t, unix.Uname(&name))
+	_, err := fmt.Sscanf(unix.ByteSliceToString(name.Release[:]), "%d.%d", &major, &minor)
+	must(t, err)
+	return major > 6 || major == 6 && minor >= 6
+}
+
 // What one host writes into a shared map is in the file after msync, and other hosts read it.
 func sharedMaps(t *testing.T, a, b string) {
 	const size = 8192
@@ -221,6 +231,10 @@ func sharedMaps(t *testing.T, a, b string) {
 	must(t, err)
 	defer f.Close()
 	m, err := unix.Mmap(int(f.Fd()), 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	if !kernelClient && !mapsDirectFiles(t) {
+		wantErr(t, err, unix.ENODEV)
+		return
+	}
 	must(t, err)
 	copy(m[4090:], "across pages")
 	must(t, unix.Msync(m, unix.MS_SYNC))

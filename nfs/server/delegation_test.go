@@ -582,7 +582,7 @@ func TestDiskFillsUpWhileAlone(t *testing.T) {
 				defer other.Close()
 				var st unix.Statfs_t
 				must(t, unix.Statfs(disk, &st))
-				must(t, unix.Fallocate(int(other.Fd()), 0, 0, int64(st.Bavail)*st.Bsize-60<<20))
+				needs.Space(t, other, int64(st.Bavail)*st.Bsize-60<<20)
 				time.AfterFunc(time.Second, a.heal)
 				want := syscall.EIO // the log has a refusal without its cause
 				if how == "reply" {

@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"appliance/nfs/store"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
@@ -24,9 +22,7 @@ func fillDisk(t *testing.T, m master, left uint64) (remove func() error) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if err := unix.Fallocate(int(f.Fd()), 0, 0, int64(store.Free(m.dir, left))); err != nil {
-		t.Fatal(err)
-	}
+	needs.Space(t, f, int64(store.Free(m.dir, left)))
 	return func() error { return os.Remove(f.Name()) }
 }
 

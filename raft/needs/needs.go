@@ -55,6 +55,18 @@ func Disk(t testing.TB, size string) (dir string) {
 	return dir
 }
 
+// Space allocates bytes of its disk for a file. On Linux 6.1 any signal interrupts that on a Disk, also one of Go's scheduler.
+func Space(t testing.TB, f *os.File, bytes int64) {
+	t.Helper()
+	var err error = syscall.EINTR
+	for err == syscall.EINTR {
+		err = syscall.Fallocate(int(f.Fd()), 0, 0, bytes)
+	}
+	if err != nil {
+		t.Fatal("fallocate:", err)
+	}
+}
+
 // Device requires a device file.
 func Device(t testing.TB, path string) {
 	t.Helper()
