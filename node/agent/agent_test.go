@@ -355,6 +355,30 @@ func TestTaskEndsAfterItsChangesAreSaved(t *testing.T) {
 	b.state("web.1", model.TaskFinished)
 }
 
+// It can write until it is removed.
+func TestChangesOfAContainerThatMayRunAreSavedAfterItsRemoval(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t)
+		b.engine.Fail("Wait", runtime.ErrUnavailable)
+		b.engine.Fail("Stop", runtime.ErrUnavailable)
+		b.engine.Fail("Remove", runtime.ErrUnavailable)
+		b.start()
+		b.app(model.AppSpec{Image: "web:1", Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}})
+		b.place("web.1")
+		b.state("web.1", model.TaskRunning)
+		b.do(&command.StopTasks{Tasks: []string{"web.1"}, Why: "scaled down"})
+		time.Sleep(5 * time.Minute)
+		if err := os.WriteFile(b.dir+"/unasked", nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		b.engine.Fail("Remove", nil)
+		b.state("web.1", model.TaskKilled)
+		if _, err := os.Stat(b.dir + "/unasked"); err == nil {
+			t.Error("it has ended with changes that were not saved")
+		}
+	})
+}
+
 func TestRestartedAgentFindsItsContainersAndTheirExits(t *testing.T) {
 	b := newBench(t)
 	b.start()

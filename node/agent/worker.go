@@ -210,7 +210,13 @@ const (
 // discard removes the container and calls end, which reports the task's end. For one that may still run it
 // retries until ctx ends. If that can write to volumes, its task does not end before: the replacement would be a second writer.
 func (w *worker) discard(ctx context.Context, mayRun bool, end func()) {
-	if w.saveVolumes(ctx); ctx.Err() != nil {
+	if report := end; mayRun { // it can write until it is removed
+		end = func() {
+			if w.saveVolumes(ctx); ctx.Err() == nil {
+				report()
+			}
+		}
+	} else if w.saveVolumes(ctx); ctx.Err() != nil {
 		return // the next agent continues, and needs the container for its exit code
 	}
 	err := w.remove(ctx)
