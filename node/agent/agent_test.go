@@ -379,6 +379,26 @@ func TestChangesOfAContainerThatMayRunAreSavedAfterItsRemoval(t *testing.T) {
 	})
 }
 
+// Its end may wait for a server that is away. That says nothing about its release.
+func TestTaskThatHasExitedGetsNoRequestsWhileItsChangesAreSaved(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	if err := os.WriteFile(b.dir+"/unsaved", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	b.start()
+	b.app(model.AppSpec{Image: "web:1", Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}})
+	b.place("web.1", 31000)
+	b.state("web.1", model.TaskRunning)
+	b.engine.Exit(containerID("web.1"), 0)
+	b.until("it is not ready", func() bool { return !b.task("web.1").Ready(false) })
+	if task := b.task("web.1"); !task.Live() || task.Status.ReadyAt.IsZero() {
+		t.Errorf("it has ended, or counts as one that never got healthy: %+v", task.Status)
+	}
+	os.Remove(b.dir + "/unsaved")
+	b.state("web.1", model.TaskFinished)
+}
+
 func TestRestartedAgentFindsItsContainersAndTheirExits(t *testing.T) {
 	b := newBench(t)
 	b.start()

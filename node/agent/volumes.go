@@ -29,8 +29,11 @@ func (w *worker) watchMounts(ctx context.Context, claims []model.Claim) {
 	}
 }
 
-// saveTimeout limits how long the end of a task waits for the servers of its volumes. A failover takes less.
-const saveTimeout = 30 * time.Second
+const (
+	// saveTimeout limits how long the end of a task waits for the servers of its volumes. A failover takes less.
+	saveTimeout = 30 * time.Second
+	slowSave    = 100 * time.Millisecond // then the task is reported as not ready
+)
 
 // saveVolumes makes the last changes of a task durable. Once it has ended, the node may be fenced before it has sent them.
 func (w *worker) saveVolumes(ctx context.Context) {
@@ -40,10 +43,33 @@ func (w *worker) saveVolumes(ctx context.Context) {
 		if w.a.cfg.Volumes == nil || c.ReadOnly {
 			continue
 		}
-		if err := w.a.cfg.Volumes.Save(limited, c.Volume); err != nil && ctx.Err() == nil {
+		saved := make(chan error, 1)
+		go func() { saved <- w.a.cfg.Volumes.Save(limited, c.Volume) }()
+		var err error
+		select {
+		case err = <-saved:
+		case <-time.After(slowSave):
+			w.withdraw("it has ended, and its last changes to volume " + c.Volume + " are being saved")
+			err = <-saved
+		}
+		if err != nil && ctx.Err() == nil {
 			w.log.Warn("the last changes of a task that were not synced may be lost", "volume", c.Volume, "err", err)
 		}
 	}
+}
+
+// withdraw keeps requests away from a task that is ready.
+func (w *worker) withdraw(why string) {
+	w.setIf(func(st *model.TaskStatus) bool {
+		if t := (model.Task{Status: *st}); !t.Ready(len(w.spec.Checks) > 0) {
+			return false
+		}
+		st.Healthy, st.Message, st.Reason = new(false), why, ""
+		if st.ReadyAt.IsZero() { // it has no checks; a deployment would fail as if they had never passed
+			st.ReadyAt = st.StartedAt
+		}
+		return true
+	})
 }
 
 // nfsCheck is the time between two connections to the NFS servers of a task.
