@@ -105,7 +105,7 @@ func (s *Secrets) Open(secret *model.Secret) ([]byte, error) {
 	return value, nil
 }
 
-// Unreadable returns the ids of the secrets whose key no ready master has reported, none before the first has reported any.
+// Unreadable returns the ids of the apps' secrets whose key no ready master has reported; none before one has reported any.
 func Unreadable(snap *state.Snapshot) (ids []string) {
 	var held []string
 	for n := range state.Masters(snap) {
@@ -114,7 +114,7 @@ func Unreadable(snap *state.Snapshot) (ids []string) {
 		}
 	}
 	for s := range state.Secrets.All(snap) {
-		if len(held) > 0 && !slices.Contains(held, s.Key) {
+		if len(held) > 0 && model.AppSecretName(s.Name) && !slices.Contains(held, s.Key) {
 			ids = append(ids, s.ID())
 		}
 	}

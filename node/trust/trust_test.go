@@ -592,7 +592,9 @@ func TestSecretIsUnreadableUntilAMasterHasItsKey(t *testing.T) {
 	if err := errors.Join(ownErr, err); err != nil {
 		t.Fatal(err)
 	}
-	w.Must(&command.PutSecret{Secret: *own}, &command.PutSecret{Secret: *foreign})
+	login := *foreign
+	login.Env, login.Name = "", model.RegistrySecrets+"example.com" // no instance needs it to start
+	w.Must(&command.PutSecret{Secret: *own}, &command.PutSecret{Secret: *foreign}, &command.PutSecret{Secret: login})
 	w.until("it is named", func() bool { return slices.Equal(Unreadable(w.Store.Snapshot()), []string{foreign.ID()}) })
 	key, err := lost.dir.Key(foreign.Key)
 	if err := errors.Join(err, mm1.dir.SaveKey(foreign.Key, key), mm1.reconcile(t.Context(), w.Store.Snapshot())); err != nil {
