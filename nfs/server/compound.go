@@ -27,6 +27,7 @@ type compound struct {
 	client              *client
 	sess                *session
 	slot                *slot
+	lease               leaseHold
 	origin              store.Origin
 	replayed            bool // the reply is the cached one of the slot
 	oldSession          bool // a retry of a request from before a restart, or of a client that has expired
@@ -80,8 +81,8 @@ var changing = map[uint32]bool{proto.OpClose: true, proto.OpCreate: true, proto.
 // changeResult is the maximum size of the result of a changing operation.
 const changeResult = 80
 
-// compound decodes, executes and encodes one COMPOUND of a request with size bytes.
-func (cn *conn) compound(call rpc.Call, size int, d *xdr.Decoder, e *xdr.Encoder) error {
+// compound decodes, executes and encodes one COMPOUND of a request with size bytes. The caller releases the lease.
+func (cn *conn) compound(call rpc.Call, size int, d *xdr.Decoder, e *xdr.Encoder) (leaseHold, error) {
 	c := &compound{x: cn.x, conn: cn, cred: call.Cred, d: d, e: e, base: e.Len(), size: size,
 		maxReply: rpc.MaxRecord, maxCached: rpc.MaxRecord}
 	if cn.x.vo.AllSquash {
@@ -91,7 +92,7 @@ func (cn *conn) compound(call rpc.Call, size int, d *xdr.Decoder, e *xdr.Encoder
 	minor := d.U32()
 	c.ops = d.Count(1<<16, 4)
 	if d.Err() != nil {
-		return d.Err()
+		return leaseHold{}, d.Err()
 	}
 	e.U32(0)
 	e.Opaque(tag)
@@ -106,10 +107,10 @@ func (cn *conn) compound(call rpc.Call, size int, d *xdr.Decoder, e *xdr.Encoder
 		st = c.run(count)
 	}
 	if c.replayed {
-		return nil
+		return c.lease, nil
 	}
 	e.PutU32(c.base, uint32(st))
-	return c.finish()
+	return c.lease, c.finish()
 }
 
 func (c *compound) run(count int) (st proto.Status) {

@@ -82,12 +82,11 @@ func (c *conn) handle(ctx context.Context, rec []byte) error {
 	defer replies.Put(e)
 	e.B = e.B[:0]
 	rpc.StartRecord(e)
+	var lease leaseHold
 	switch {
 	case call.Prog == rpc.DelegationProgram && call.Vers == rpc.DelegationVersion:
 		rpc.EncodeReply(e, call.XID, rpc.Success)
-		if err := c.delegationCall(call.Proc, d, e, rec); err != nil {
-			return err
-		}
+		lease, err = c.delegationCall(call.Proc, d, e, rec)
 	case call.Prog != rpc.Program:
 		rpc.EncodeReply(e, call.XID, rpc.ProgUnavail)
 	case call.Vers != rpc.Version:
@@ -96,18 +95,18 @@ func (c *conn) handle(ctx context.Context, rec []byte) error {
 		rpc.EncodeReply(e, call.XID, rpc.Success)
 	case call.Proc == proto.ProcCompound:
 		rpc.EncodeReply(e, call.XID, rpc.Success)
-		if err := c.compound(call, len(rec), d, e); err != nil {
-			return err
-		}
+		lease, err = c.compound(call, len(rec), d, e)
 	default:
 		rpc.EncodeReply(e, call.XID, rpc.ProcUnavail)
 	}
-	rpc.EndRecord(e)
-	if c.x.primary != nil {
-		if err := c.x.primary.Confirm(ctx); err != nil {
-			return err
-		}
+	if err == nil && c.x.primary != nil {
+		err = c.x.primary.Confirm(ctx)
 	}
+	c.x.release(lease)
+	if err != nil {
+		return err
+	}
+	rpc.EndRecord(e)
 	err = c.send(e.B)
 	c.x.vol.FlushEarly()
 	return err

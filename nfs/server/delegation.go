@@ -59,7 +59,7 @@ func (x *export) free(cl *client, cn *conn) bool {
 		d.since = x.o.Now()
 		close(d.recall)
 	}
-	if x.delegation.Load() == d && (x.leaseExpired(d.c) || x.o.Now().Sub(d.since) > returnTime) {
+	if x.delegation.Load() == d && (x.leaseExpired(d.c) || d.c.waiting == 0 && x.o.Now().Sub(d.since) > returnTime) {
 		x.expire(d.c)
 	}
 	x.mu.Unlock()
@@ -121,8 +121,8 @@ func (x *export) endDelegation(d *delegation, lost bool) {
 }
 
 // delegationCall executes a call of rpc.DelegationProgram. It may free rec, which contains the arguments.
-// An error closes the connection.
-func (c *conn) delegationCall(proc uint32, args *xdr.Decoder, e *xdr.Encoder, rec []byte) error {
+// An error closes the connection. The caller releases the lease.
+func (c *conn) delegationCall(proc uint32, args *xdr.Decoder, e *xdr.Encoder, rec []byte) (lease leaseHold, err error) {
 	var id proto.SessionID
 	copy(id[:], args.Fixed(len(id)))
 	at := e.Len()
@@ -130,19 +130,22 @@ func (c *conn) delegationCall(proc uint32, args *xdr.Decoder, e *xdr.Encoder, re
 	if proc == proto.ProcDelegate {
 		st, err := c.delegate(id, args, e)
 		e.PutU32(at, uint32(st))
-		return errors.Join(err, args.Err())
+		return lease, errors.Join(err, args.Err())
 	}
 	x := c.x
 	d := x.delegation.Load()
 	if d == nil || d.id != id {
 		e.PutU32(at, uint32(proto.ErrBadStateid))
-		return args.Err()
+		return lease, args.Err()
 	}
 	x.mu.Lock()
-	d.c.seen = x.o.Now()
+	if proc == proto.ProcRecalled { // it waits also for a client that is gone
+		x.renew(d.c)
+	} else {
+		lease = x.hold(d.c)
+	}
 	x.mu.Unlock()
 	var st proto.Status
-	var err error
 	switch proc {
 	case proto.ProcTable:
 		d.readTable(args.U64(), e)
@@ -167,7 +170,7 @@ func (c *conn) delegationCall(proc uint32, args *xdr.Decoder, e *xdr.Encoder, re
 		e.B = e.B[:at+4]
 	}
 	e.PutU32(at, uint32(st))
-	return errors.Join(err, args.Err())
+	return lease, errors.Join(err, args.Err())
 }
 
 // delegate gives the volume to a client if nobody else uses it.

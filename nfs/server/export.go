@@ -16,8 +16,6 @@ import (
 
 const (
 	volumeIDLen = 16
-	// courtesy is how many lease periods an inactive client keeps locks that no other client wants.
-	courtesy = 30
 	// originMemory is how long the requests of a session stay recorded after a restart, or after its client has expired.
 	originMemory = 10 * time.Minute
 	// maxOldSessions limits those sessions. The requests of further ones are forgotten at once.
@@ -52,6 +50,7 @@ type export struct {
 	oldSess  map[proto.SessionID]time.Time // since when they have ended
 	dropped  []*session                    // see draining
 	conns    map[*conn]bool
+	heard    time.Time // the last request of any client
 	closed   bool
 	versions dataVersions
 
@@ -116,8 +115,7 @@ func (x *export) sweep(ctx context.Context) {
 		now := x.o.Now()
 		x.maybeEndGrace()
 		for _, c := range x.clients {
-			idle := now.Sub(c.seen)
-			if idle > courtesy*x.o.Lease || idle > x.o.Lease && len(c.sessions) == 0 {
+			if x.abandoned(c) {
 				x.expire(c)
 			}
 		}
@@ -187,10 +185,6 @@ func (x *export) expire(c *client) {
 	}
 	x.dropClient(c)
 }
-
-// leaseExpired reports whether a client's lease has expired; then its locks are released if they
-// conflict with others.
-func (x *export) leaseExpired(c *client) bool { return x.o.Now().Sub(c.seen) > x.o.Lease }
 
 func (x *export) stats() Stats {
 	x.mu.Lock()

@@ -268,7 +268,7 @@ func opSequence(c *compound) proto.Status {
 		encodeSequence(c.e, id, seq, slotNo, slotNo)
 		return proto.OK
 	}
-	s.c.seen = x.o.Now()
+	c.lease = x.hold(s.c)
 	switch {
 	case slotNo >= uint32(len(s.slots)):
 		return proto.ErrBadSlot

@@ -41,7 +41,7 @@ var (
 
 // Defaults of Options.
 const (
-	DefaultLease = 20 * time.Second // the maximum time for which locks of a dead client block others
+	DefaultLease = 20 * time.Second // for which locks of a dead client block others; see lease.go for exceptions
 	DefaultGrace = 90 * time.Second // maximum; it ends earlier when all clients have reclaimed
 	helloTimeout = 10 * time.Second // then a peer that sends nothing is disconnected
 )

@@ -131,6 +131,15 @@ func (r *rig) lock(f *nfsclient.File, want error) {
 	}
 }
 
+// pollFor lets time pass in which the server hears only of one host, which does not get its lock.
+func (r *rig) pollFor(f *nfsclient.File, d time.Duration) {
+	r.t.Helper()
+	for ; d > 0; d -= 500 * time.Millisecond {
+		r.lock(f, syscall.EAGAIN)
+		r.clock.add(500 * time.Millisecond)
+	}
+}
+
 func TestLocksSurviveRestart(t *testing.T) {
 	r := newRig(t)
 	a, b := r.client("a"), r.client("b")
@@ -167,9 +176,7 @@ func TestLocksOfDeadClientsExpire(t *testing.T) {
 	r := newRig(t)
 	fa, fb := r.file(r.client("a"), "f"), r.file(r.client("b"), "f")
 	r.lock(fa, nil)
-	r.clock.add(9 * time.Second)
-	r.lock(fb, syscall.EAGAIN)
-	r.clock.add(2 * time.Second) // b's request renewed its lease
+	r.pollFor(fb, 10500*time.Millisecond)
 	r.lock(fb, nil)
 	if err := fa.Write(holder, 0, []byte("x")); err != syscall.EIO {
 		t.Fatalf("a client that lost its lock can still write: %v", err)
@@ -195,7 +202,7 @@ func TestLostLockAffectsOnlyItsOwner(t *testing.T) {
 			if err := fa.Write(holder, 0, []byte("mine")); err != nil { // not committed
 				t.Fatal(err)
 			}
-			r.clock.add(11 * time.Second)
+			r.pollFor(fb, 10500*time.Millisecond)
 			r.lock(fb, nil)
 			if err := errors.Join(fb.Write(holder, 0, []byte("next")), fb.Unlock(holder, "o", whole)); err != nil {
 				t.Fatal(err)

@@ -33,6 +33,8 @@ type client struct {
 	opens     map[uint64]*openState
 	locks     map[uint64]*lockState
 	seen      time.Time
+	waiting   int  // its requests without a reply
+	known     bool // it has used a session
 	reclaimed bool // sent RECLAIM_COMPLETE
 	late      bool // could not reclaim a file
 

@@ -1,0 +1,74 @@
+package server
+
+import "time"
+
+// A client's lease runs while it could reach the server and does not (see DESIGN.md, Leases). All is guarded by export.mu.
+
+// courtesy is how many lease periods an inactive client keeps locks that no other client wants.
+const courtesy = 30
+
+// overdue is the silence after which any client would have renewed its lease: Linux does after two thirds, ours after one.
+func (x *export) overdue() time.Duration { return x.o.Lease * 3 / 4 }
+
+// renew notes that a request of a client has arrived.
+func (x *export) renew(c *client) {
+	now := x.o.Now()
+	if c.known && now.Sub(x.heard) > x.o.Lease/20 { // a new client was not kept out
+		x.excuse(now)
+	}
+	x.heard, c.seen, c.known = now, now, true
+}
+
+// excuse leaves the rest of their lease to clients that have become overdue since anybody was heard: the server may have
+// been paused or cut off.
+func (x *export) excuse(now time.Time) {
+	for _, c := range x.clients {
+		if x.heard.Sub(c.seen) < x.overdue() && now.Sub(c.seen) > x.overdue() {
+			c.seen = now.Add(-x.overdue())
+			x.recallAgain(c, now)
+		}
+	}
+}
+
+// leaseHold keeps a lease from expiring until a request has its reply (RFC 8881 section 8.3). The zero value holds none.
+type leaseHold struct {
+	c     *client
+	since time.Time
+}
+
+// hold is renew for a request that may have to wait for the disk or for copies.
+func (x *export) hold(c *client) leaseHold {
+	x.renew(c)
+	c.waiting++
+	return leaseHold{c, c.seen}
+}
+
+// release renews the lease again. It locks mu.
+func (x *export) release(h leaseHold) {
+	if h.c == nil {
+		return
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	h.c.waiting--
+	if h.c.seen = x.o.Now(); h.c.seen.Sub(h.since) > x.overdue() {
+		x.recallAgain(h.c, h.c.seen)
+	}
+}
+
+// recallAgain gives a client that the server has kept waiting the whole time to return the volume.
+func (x *export) recallAgain(c *client, now time.Time) {
+	if d := x.delegation.Load(); d != nil && d.c == c && !d.since.IsZero() {
+		d.since = now
+	}
+}
+
+// leaseExpired reports whether a client's lease has expired; then its locks are released if they conflict with others.
+func (x *export) leaseExpired(c *client) bool {
+	return c.waiting == 0 && x.o.Now().Sub(c.seen) > x.o.Lease
+}
+
+// abandoned reports whether a client's state is removed although nobody wants its locks.
+func (x *export) abandoned(c *client) bool {
+	return x.leaseExpired(c) && (len(c.sessions) == 0 || x.heard.Sub(c.seen) > courtesy*x.o.Lease)
+}
