@@ -84,13 +84,12 @@ func runApplet(ready *os.File) error {
 		return fmt.Errorf("volume %s does not answer: %w", s.Volume, err)
 	}
 	fs = newFileSystem(c, root)
-	dev, err := mountFUSE(fs, s.Volume, s.Target, log)
+	if err := write(Status{Spec: s, Kind: KindFUSE, PID: os.Getpid()}); err != nil { // first, so that no mount is unknown
+		return err
+	}
+	dev, err := mountFUSE(fs, s.Volume, s.Target, log) // after an error, the next Mount or Unmount removes what is left
 	if err != nil {
 		return fmt.Errorf("FUSE: %w", err)
-	}
-	if err := write(Status{Spec: s, Kind: KindFUSE, PID: os.Getpid()}); err != nil {
-		unix.Unmount(s.Target, unix.MNT_DETACH)
-		return err
 	}
 	c.Take()
 	fmt.Fprint(ready, "ok")

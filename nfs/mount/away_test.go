@@ -190,3 +190,19 @@ func TestAppenderCanBeKilledWhileItsReaderWaits(t *testing.T) { // not parallel,
 	time.Sleep(300 * time.Millisecond)
 	withoutServer(t, "the killed writer", func() error { defer w.Wait(); return w.Process.Kill() })
 }
+
+// A mount without a state file would stay for ever, below the next one.
+func TestMountIsNotMadeWithoutItsStateFile(t *testing.T) {
+	t.Parallel()
+	s := newVolume(t).spec(1)
+	must(t, errors.Join(os.MkdirAll(s.StateDir, 0o755), unix.Mkfifo(s.stateFile()+".tmp", 0o600))) // the process waits here
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+	defer cancel()
+	if err := Mount(ctx, s); err == nil {
+		t.Error("its process was not killed")
+	}
+	if mounted(s.Target) {
+		t.Error("a dead mount is left")
+		must(t, ForceUnmount(t.Context(), s.StateDir, s.Target))
+	}
+}
