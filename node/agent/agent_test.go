@@ -395,6 +395,8 @@ func TestTaskThatHasExitedGetsNoRequestsWhileItsChangesAreSaved(t *testing.T) {
 	if task := b.task("web.1"); !task.Live() || task.Status.ReadyAt.IsZero() {
 		t.Errorf("it has ended, or counts as one that never got healthy: %+v", task.Status)
 	}
+	b.do(&command.StopTasks{Tasks: []string{"web.1"}, Why: "scaled down"}) // too late to count as its cause
+	time.Sleep(200 * time.Millisecond)                                     // nothing shows that the agent has seen it
 	os.Remove(b.dir + "/unsaved")
 	b.state("web.1", model.TaskFinished)
 }

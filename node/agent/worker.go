@@ -113,7 +113,8 @@ func (w *worker) run(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
 	}
-	w.discard(ctx, err != nil, func() { w.end(exit, err) })
+	byItself := err == nil && !w.stopRequested() // to save its changes may take long
+	w.discard(ctx, err != nil, func() { w.end(exit, err, !byItself && w.stopRequested()) })
 }
 
 // startTries is how often a start is tried if the cause may be temporary, such
@@ -416,10 +417,9 @@ func (w *worker) note(f fault) {
 	})
 }
 
-// end makes the final status from an exit.
-func (w *worker) end(exit runtime.Exit, err error) {
+// end makes the final status from an exit. asked is whether the task was told to end before.
+func (w *worker) end(exit runtime.Exit, err error, asked bool) {
 	state, why := model.TaskFailed, exit.String()
-	asked := w.stopRequested()
 	switch {
 	case asked && w.failWhy != "":
 		why = w.failWhy
