@@ -216,6 +216,7 @@ func (t *test) visit(ctx context.Context) error {
 type hammered struct {
 	Transactions int           `json:"transactions"`
 	Longest      time.Duration `json:"longest"`
+	LongestFrom  time.Duration `json:"longest_from"`
 }
 
 // hammer has all three agents write to one SQLite database, while one agent restarts and the master of the
@@ -243,7 +244,7 @@ func (t *test) hammer(ctx context.Context) error {
 		hammered
 		err error
 	}
-	results := make(chan end, len(on))
+	results, began := make(chan end, len(on)), time.Now()
 	for host, run := range on {
 		go func() {
 			out, err := decode[hammered](run(" " + host + " 90s"))
@@ -254,17 +255,19 @@ func (t *test) hammer(ctx context.Context) error {
 	if _, err := t.guests[0].run(ctx, "systemctl restart appliance"); err != nil {
 		return err
 	}
+	t.say("vm1: its service is restarted from second 20 to %.0f of the SQLite test", time.Since(began).Seconds())
 	lost, err := t.loseMaster(ctx)
 	if err != nil {
 		return err
 	}
+	t.say("%s: has lost power in second %.0f", lost, time.Since(began).Seconds())
 	want := 0
 	for range on {
 		r := <-results
 		if r.err != nil {
 			err = errors.Join(err, fmt.Errorf("SQLite on %s: %w", r.host, r.err))
 		}
-		t.say("%s: %d SQLite transactions, the longest took %.1f s", r.host, r.Transactions, r.Longest.Seconds())
+		t.say("%s: %d SQLite transactions, the longest took %.1f s from second %.0f", r.host, r.Transactions, r.Longest.Seconds(), r.LongestFrom.Seconds())
 		want += r.Transactions
 	}
 	for host, run := range on {

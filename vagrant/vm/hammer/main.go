@@ -18,6 +18,7 @@ import (
 type Result struct {
 	Transactions int           `json:"transactions"`
 	Longest      time.Duration `json:"longest"`
+	LongestFrom  time.Duration `json:"longest_from"` // since the first one began
 }
 
 func main() {
@@ -56,7 +57,9 @@ func run(args []string) (out Result, err error) {
 		if err := increment(db, fmt.Sprintf("%s-%d", args[1], out.Transactions)); err != nil {
 			return out, fmt.Errorf("transaction %d: %w", out.Transactions, err)
 		}
-		out.Longest = max(out.Longest, time.Since(at))
+		if took := time.Since(at); took > out.Longest {
+			out.Longest, out.LongestFrom = took, at.Sub(began)
+		}
 	}
 	return out, nil
 }
