@@ -54,9 +54,14 @@ func (s *Set) Len() int { return len(s.rs) }
 // Ranges returns a copy of the held ranges, in order.
 func (s *Set) Ranges() []Range { return append([]Range(nil), s.rs...) }
 
+// index returns that of the first range which does not end before a byte.
+func (s *Set) index(at uint64) int {
+	return sort.Search(len(s.rs), func(i int) bool { return s.rs[i].End >= at })
+}
+
 // Conflict returns a held range that conflicts with r.
 func (s *Set) Conflict(r Range) (Range, bool) {
-	for _, h := range s.rs {
+	for _, h := range s.rs[s.index(r.Start):] {
 		if h.Conflicts(r) {
 			return h, true
 		}
@@ -66,7 +71,7 @@ func (s *Set) Conflict(r Range) (Range, bool) {
 
 // Covers reports whether each byte of r is locked, for reading or writing.
 func (s *Set) Covers(r Range) bool {
-	for _, h := range s.rs {
+	for _, h := range s.rs[s.index(r.Start):] {
 		if h.Start <= r.Start && r.Start <= h.End {
 			if r.End <= h.End {
 				return true
@@ -93,16 +98,22 @@ func (s *Set) Fits(change func(*Set, Range), r Range) bool {
 // Lock adds r, which replaces (upgrades or downgrades) the owner's locks in that range.
 func (s *Set) Lock(r Range) {
 	s.Unlock(r)
-	i := sort.Search(len(s.rs), func(i int) bool { return s.rs[i].Start > r.Start })
-	s.rs = append(s.rs, Range{})
-	copy(s.rs[i+1:], s.rs[i:])
-	s.rs[i] = r
-	s.merge()
+	from := s.index(r.Start)
+	to := from
+	if from > 0 && s.rs[from-1].End+1 == r.Start && s.rs[from-1].Write == r.Write {
+		from--
+		r.Start = s.rs[from].Start
+	}
+	if to < len(s.rs) && s.rs[to].Start-1 == r.End && s.rs[to].Write == r.Write {
+		r.End = s.rs[to].End
+		to++
+	}
+	s.rs = slices.Replace(s.rs, from, to, r)
 }
 
 // Unlock removes the bytes of r. It splits a range that extends beyond r on both sides.
 func (s *Set) Unlock(r Range) {
-	from := sort.Search(len(s.rs), func(i int) bool { return s.rs[i].End >= r.Start })
+	from := s.index(r.Start)
 	to := sort.Search(len(s.rs), func(i int) bool { return s.rs[i].Start > r.End })
 	if from >= to {
 		return
@@ -115,16 +126,4 @@ func (s *Set) Unlock(r Range) {
 		rest = append(rest, Range{r.End + 1, h.End, h.Write})
 	}
 	s.rs = slices.Replace(s.rs, from, to, rest...)
-}
-
-func (s *Set) merge() {
-	out := s.rs[:0]
-	for _, r := range s.rs {
-		if n := len(out); n > 0 && out[n-1].Write == r.Write && out[n-1].End+1 == r.Start && out[n-1].End != ^uint64(0) {
-			out[n-1].End = r.End
-			continue
-		}
-		out = append(out, r)
-	}
-	s.rs = out
 }
