@@ -30,9 +30,10 @@ type device struct {
 	conn    rawio.File
 	fs      *fileSystem
 	log     *slog.Logger
-	large   *semaphore.Weighted // see maxLarge
-	copied  *semaphore.Weighted // see maxCopied
-	idle    atomic.Int32        // goroutines that wait for requests
+	large   *semaphore.Weighted    // see maxLarge
+	copied  *semaphore.Weighted    // see maxCopied
+	idle    atomic.Int32           // goroutines that wait for requests
+	spare   atomic.Pointer[[]byte] // a large buffer for the next read; with the race detector a pool drops every fourth
 	running sync.WaitGroup
 	polling busyPoll
 
@@ -110,7 +111,10 @@ func readAhead(target string) {
 // come as requests, too.
 func (d *device) serve() {
 	for {
-		b := largeBuffers.Get().(*[]byte)
+		b := d.spare.Swap(nil)
+		if b == nil {
+			b = largeBuffers.Get().(*[]byte)
+		}
 		n, err := d.read(*b)
 		if err != nil {
 			d.once.Do(func() { close(d.ended) })
@@ -137,7 +141,7 @@ func (d *device) keep(b *[]byte, n int) (request []byte, release func()) {
 	if n > smallRequest && d.large.TryAcquire(1) {
 		return request, func() { largeBuffers.Put(b); d.large.Release(1) }
 	}
-	defer largeBuffers.Put(b)
+	defer d.spare.Store(b)
 	if n <= smallRequest {
 		small := smallBuffers.Get().(*[]byte)
 		return (*small)[:copy(*small, request)], func() { smallBuffers.Put(small) }
