@@ -42,6 +42,11 @@ import (
 	"appliance/registry/ref"
 )
 
+func TestMain(m *testing.M) {
+	restic.KeyCost = 64 // the tests open hundreds of repositories
+	m.Run()
+}
+
 // master is the only one of a cluster, with real keys, volumes and images, and a log that applies
 // entries at once.
 type master struct {

@@ -84,6 +84,10 @@ func TestCareOfVolumes(t *testing.T) {
 
 	saved := filepath.Join(t.TempDir(), "saved")
 	c.check(os.CopyFS(saved, os.DirFS(c.onHost(repository))))
+	keys, _ := filepath.Glob(saved + "/keys/*")
+	if key, _ := os.ReadFile(strings.Join(keys, "")); !strings.Contains(string(key), `"N":32768,`) { // other tests lower it
+		c.t.Errorf("the password is cheap to try: %s", key)
+	}
 	c.losesBackup("backup", "create", repository, "--password-file", password)
 	c.losesMount()
 	c.must("lab", "down")

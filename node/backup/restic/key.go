@@ -112,6 +112,9 @@ const (
 	maxKeys = 20
 )
 
+// KeyCost is the parameter N of scrypt (RFC 7914) for the passwords of new repositories. Only a TestMain may change it.
+var KeyCost = scryptN
+
 // derive returns the key that a password gives.
 func (f *keyFile) derive(password string) (*key, error) {
 	if f.KDF != "scrypt" || f.N < 2 || f.R < 1 || f.P < 1 || f.P > 16 || f.N > maxScrypt/128/f.R {
@@ -126,7 +129,7 @@ func (f *keyFile) derive(password string) (*key, error) {
 
 // save stores the key, encrypted with the password, and returns the name of the file.
 func (k *key) save(ctx context.Context, s Storage, password string) (string, error) {
-	f := keyFile{Created: time.Now().UTC(), Username: "root", Hostname: "appliance", KDF: "scrypt", N: scryptN, R: scryptR, P: scryptP, Salt: make([]byte, 64)}
+	f := keyFile{Created: time.Now().UTC(), Username: "root", Hostname: "appliance", KDF: "scrypt", N: KeyCost, R: scryptR, P: scryptP, Salt: make([]byte, 64)}
 	rand.Read(f.Salt)
 	with, err := f.derive(password)
 	if err != nil {

@@ -23,6 +23,11 @@ import (
 	"appliance/raft/needs"
 )
 
+func TestMain(m *testing.M) {
+	KeyCost = 64 // the tests open hundreds of repositories
+	m.Run()
+}
+
 const password = "correct horse"
 
 // random returns n bytes that cannot be compressed, always the same for a seed.
