@@ -10,8 +10,10 @@ SEEDS    ?= 50
 SEED     ?= 1
 LONG     ?= 1h
 ROOT     := $(if $(filter-out 0,$(shell id -u)),sudo)
-# The arithmetic of scrypt shares no memory, and with the race detector takes most of the time of the tests of backups.
-RACE     := -race -gcflags=golang.org/x/crypto/scrypt=-race=false
+# The race detector leaves out password hashes, which share no memory, and SQLite, whose memory is not Go's.
+RACE     := -race $(foreach p,golang.org/x/crypto/scrypt golang.org/x/crypto/blowfish modernc.org/...,-gcflags=$(p)=-race=false)
+# Otherwise it delays the exit of each process that a test starts by a second.
+export GORACE ?= atexit_sleep_ms=0
 
 BUILD_DEPS := gcc libc6-dev libseccomp-dev pkg-config
 TEST_DEPS  := git curl docker.io ruby nftables iproute2 keepalived nginx haproxy postgresql redis-server nodejs python3 restic e2fsprogs systemd openssh-client openssh-server
