@@ -57,7 +57,7 @@ func TestMain(m *testing.M) {
 // tests have open on its volume.
 const superviseEnv = "APPLIANCE_TEST_SUPERVISE"
 
-// supervise answers each line of its input, "start", "freeze" or "kill", with another one when that is done.
+// supervise answers each line of its input, "start", "freeze", "thaw" or "kill", with another one when that is done.
 func supervise() {
 	os.Unsetenv(superviseEnv)
 	var cmd *exec.Cmd
@@ -68,9 +68,12 @@ func supervise() {
 		}
 	}
 	for in := bufio.NewScanner(os.Stdin); in.Scan(); {
-		if in.Text() == "freeze" {
+		switch in.Text() {
+		case "freeze":
 			cmd.Process.Signal(syscall.SIGSTOP)
-		} else {
+		case "thaw":
+			cmd.Process.Signal(syscall.SIGCONT)
+		default:
 			kill()
 			cmd = nil
 		}

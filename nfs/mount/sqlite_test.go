@@ -2,6 +2,7 @@ package mount
 
 import (
 	"database/sql"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -279,4 +280,30 @@ func TestSQLiteAfterAPause(t *testing.T) {
 			t.Errorf("%s: %d and %d of %d, %s, %v", name, n, logged, done, check, err)
 		}
 	}
+}
+
+// The host with the transaction is the last one that the server hears of after its own pause.
+func TestSQLiteAfterAPauseOfTheServer(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	first, second := openDB(t, v.mount(1)), openDB(t, v.mount(2))
+	_, err := first.Exec("create table counter (n int); insert into counter values (0); create table log (id text)")
+	must(t, errors.Join(err, increment(second, "before")))
+	tx, err := first.Begin() // takes the write lock
+	must(t, err)
+	_, err = tx.Exec("update counter set n = n + 1")
+	must(t, err)
+	st, _ := read(v.spec(1).stateFile())
+	if st.PID == 0 {
+		t.Fatal("no state of the mount")
+	}
+	waited := make(chan error, 1)
+	go func() { waited <- increment(second, "after") }()
+	v.ask("freeze")
+	must(t, unix.Kill(st.PID, unix.SIGSTOP))
+	time.Sleep(serverOptions().Lease + time.Second)
+	v.ask("thaw")
+	time.Sleep(300 * time.Millisecond)
+	must(t, unix.Kill(st.PID, unix.SIGCONT))
+	must(t, errors.Join(tx.Commit(), <-waited))
 }
