@@ -141,7 +141,11 @@ func (d *device) keep(b *[]byte, n int) (request []byte, release func()) {
 	if n > smallRequest && d.large.TryAcquire(1) {
 		return request, func() { largeBuffers.Put(b); d.large.Release(1) }
 	}
-	defer d.spare.Store(b)
+	defer func() {
+		if !d.spare.CompareAndSwap(nil, b) {
+			largeBuffers.Put(b)
+		}
+	}()
 	if n <= smallRequest {
 		small := smallBuffers.Get().(*[]byte)
 		return (*small)[:copy(*small, request)], func() { smallBuffers.Put(small) }
