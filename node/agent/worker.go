@@ -113,7 +113,8 @@ func (w *worker) run(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
 	}
-	byItself := err == nil && !w.stopRequested() // to save its changes may take long
+	// To save its changes may take long. The previous agent may have stopped it.
+	byItself := err == nil && !w.stopRequested() && w.status.State != model.TaskKilling
 	w.discard(ctx, err != nil, func() { w.end(exit, err, !byItself && w.stopRequested()) })
 }
 
