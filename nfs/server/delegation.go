@@ -59,7 +59,7 @@ func (x *export) free(cl *client, cn *conn) bool {
 		d.since = x.o.Now()
 		close(d.recall)
 	}
-	if x.delegation.Load() == d && (x.leaseExpired(d.c) || d.c.waiting == 0 && x.o.Now().Sub(d.since) > returnTime) {
+	if x.delegation.Load() == d && (x.leaseExpired(d.c, cl) || d.c.waiting == 0 && x.o.Now().Sub(d.since) > returnTime) {
 		x.expire(d.c)
 	}
 	x.mu.Unlock()

@@ -13,18 +13,20 @@ func (x *export) overdue() time.Duration { return x.o.Lease * 3 / 4 }
 // renew notes that a request of a client has arrived.
 func (x *export) renew(c *client) {
 	now := x.o.Now()
-	if c.known && now.Sub(x.heard) > x.o.Lease/20 { // a new client was not kept out
+	if now.Sub(x.heard) > x.o.Lease/20 {
 		x.excuse(now)
 	}
-	x.heard, c.seen, c.known = now, now, true
+	x.heard, c.seen = now, now
 }
 
-// excuse leaves the rest of their lease to clients that have become overdue since anybody was heard: the server may have
-// been paused or cut off.
+// silence is a time in which the server has heard nobody: it may have been paused or cut off.
+type silence struct{ from, to time.Time }
+
+// excuse ends a silence. Clients that have become overdue in it get the rest of their lease from now on.
 func (x *export) excuse(now time.Time) {
 	for _, c := range x.clients {
 		if x.heard.Sub(c.seen) < x.overdue() && now.Sub(c.seen) > x.overdue() {
-			c.seen = now.Add(-x.overdue())
+			c.excused = silence{x.heard, now}
 			x.recallAgain(c, now)
 		}
 	}
@@ -63,12 +65,15 @@ func (x *export) recallAgain(c *client, now time.Time) {
 	}
 }
 
-// leaseExpired reports whether a client's lease has expired; then its locks are released if they conflict with others.
-func (x *export) leaseExpired(c *client) bool {
-	return c.waiting == 0 && x.o.Now().Sub(c.seen) > x.o.Lease
+// leaseExpired reports whether c loses its locks if they conflict with those of a client, which may be nil. One that has come
+// after a silence began does not wait for its excuses: it may replace the only one that there was.
+func (x *export) leaseExpired(c, asking *client) bool {
+	now := x.o.Now()
+	excused := now.Sub(c.excused.to) < x.o.Lease-x.overdue() && (asking == nil || !asking.began.After(c.excused.from))
+	return c.waiting == 0 && now.Sub(c.seen) > x.o.Lease && !excused
 }
 
 // abandoned reports whether a client's state is removed although nobody wants its locks.
 func (x *export) abandoned(c *client) bool {
-	return x.leaseExpired(c) && (len(c.sessions) == 0 || x.heard.Sub(c.seen) > courtesy*x.o.Lease)
+	return x.leaseExpired(c, nil) && (len(c.sessions) == 0 || x.heard.Sub(c.seen) > courtesy*x.o.Lease)
 }

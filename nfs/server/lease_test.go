@@ -113,6 +113,23 @@ func TestOutageOfTheServerTakesNoLocks(t *testing.T) {
 	t.Run("without a majority", func(t *testing.T) { outage(withoutMajority).try(t, test) })
 }
 
+// A new host, or "appliance volumes ls", is heard first, and the sweep runs before the others are back.
+func TestVisitorAfterAnOutageTakesNoLocks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, a, b, begin, _ := unplugged(t)
+		fa, fb := r.file(a.Client, "f"), r.file(b.Client, "f")
+		r.lock(fa, nil)
+		begin()
+		time.Sleep(2 * courtesy * r.server().o.Lease)
+		r.file(r.host("visitor").Client, "other")
+		time.Sleep(1100 * time.Millisecond)
+		b.heal()
+		r.lock(fb, syscall.EAGAIN)
+		a.heal()
+		must(t, errors.Join(fa.Write(holder, 0, []byte("x")), fa.Commit(holder)))
+	})
+}
+
 func TestOutageOfTheServerTakesNoDelegation(t *testing.T) {
 	outage(withoutMajority).try(t, func(r *rig, a, b *host, during func(func())) {
 		f := r.file(a.Client, "f")

@@ -21,7 +21,7 @@ func (c *compound) ioState(s proto.Stateid, access uint32) proto.Status {
 			return proto.ErrGrace
 		}
 		for _, o := range x.files[c.cur].openList() {
-			if o.deny&access != 0 && !x.leaseExpired(o.c) {
+			if o.deny&access != 0 && !x.leaseExpired(o.c, c.client) {
 				return proto.ErrLocked
 			}
 		}

@@ -32,7 +32,7 @@ func (x *export) conflict(cl *client, owner string, ino store.Ino, r lockrange.R
 			continue
 		}
 		if h, ok := l.set.Conflict(r); ok {
-			if x.leaseExpired(l.c) && l.c != cl {
+			if x.leaseExpired(l.c, cl) && l.c != cl {
 				x.expire(l.c)
 				if x.clients[l.c.id] == nil {
 					continue

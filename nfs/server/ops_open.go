@@ -226,7 +226,7 @@ func (x *export) open(cl *client, ino store.Ino, a openArgs) (sid proto.Stateid,
 			continue
 		}
 		if o.access&a.deny != 0 || o.deny&a.access != 0 {
-			if !x.leaseExpired(o.c) {
+			if !x.leaseExpired(o.c, cl) {
 				return sid, proto.ErrShareDenied
 			}
 			x.expire(o.c)

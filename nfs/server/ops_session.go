@@ -70,7 +70,7 @@ func (c *compound) exchange(owner string, verf [8]byte, update bool) (*client, p
 	case update && old.uid != uid:
 		return nil, proto.ErrPerm
 	case old != nil && old.uid != uid:
-		if old.busy() && !x.leaseExpired(old) {
+		if old.busy() && !x.leaseExpired(old, &client{began: x.o.Now()}) {
 			return nil, proto.ErrClidInUse
 		}
 		x.expire(old)
@@ -87,7 +87,7 @@ func (c *compound) exchange(owner string, verf [8]byte, update bool) (*client, p
 		}
 	}
 	x.nextID++
-	cl := &client{id: x.nextID, owner: owner, verf: verf, peer: c.conn.peer, uid: uid, seen: x.o.Now(),
+	cl := &client{id: x.nextID, owner: owner, verf: verf, peer: c.conn.peer, uid: uid, began: x.o.Now(), seen: x.o.Now(),
 		sessions: map[proto.SessionID]*session{}, opens: map[uint64]*openState{}, locks: map[uint64]*lockState{}}
 	x.clients[cl.id] = cl
 	return cl, proto.OK

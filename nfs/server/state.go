@@ -32,11 +32,12 @@ type client struct {
 	sessions  map[proto.SessionID]*session
 	opens     map[uint64]*openState
 	locks     map[uint64]*lockState
+	began     time.Time
 	seen      time.Time
-	waiting   int  // its requests without a reply
-	known     bool // it has used a session
-	reclaimed bool // sent RECLAIM_COMPLETE
-	late      bool // could not reclaim a file
+	waiting   int     // its requests without a reply
+	excused   silence // the last one in which it has become overdue
+	reclaimed bool    // sent RECLAIM_COMPLETE
+	late      bool    // could not reclaim a file
 
 	dataVersion proto.DataVersion // it gets a new number for one that is 0
 }
