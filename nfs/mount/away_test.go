@@ -195,7 +195,7 @@ func TestAppenderCanBeKilledWhileItsReaderWaits(t *testing.T) { // not parallel,
 func TestMountIsNotMadeWithoutItsStateFile(t *testing.T) {
 	t.Parallel()
 	s := newVolume(t).spec(1)
-	s.Kernel = false // that leaves its namespace to the next Mount
+	s.Kernel = false                                                                               // that leaves its namespace to the next Mount
 	must(t, errors.Join(os.MkdirAll(s.StateDir, 0o755), unix.Mkfifo(s.stateFile()+".tmp", 0o600))) // the process waits here
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
