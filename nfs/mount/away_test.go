@@ -191,11 +191,12 @@ func TestAppenderCanBeKilledWhileItsReaderWaits(t *testing.T) { // not parallel,
 	withoutServer(t, "the killed writer", func() error { defer w.Wait(); return w.Process.Kill() })
 }
 
-// A mount without a state file would stay for ever, below the next one.
+// A mount without a state file would stay for ever, below the next one. Only FUSE is tested: the process of the kernel's
+// client leaves its namespace to the next Mount.
 func TestMountIsNotMadeWithoutItsStateFile(t *testing.T) {
 	t.Parallel()
 	s := newVolume(t).spec(1)
-	s.Kernel = false                                                                               // that leaves its namespace to the next Mount
+	s.Kernel = false
 	must(t, errors.Join(os.MkdirAll(s.StateDir, 0o755), unix.Mkfifo(s.stateFile()+".tmp", 0o600))) // the process waits here
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()

@@ -7,7 +7,7 @@ import "time"
 // courtesy is how many lease periods an inactive client keeps locks that no other client wants.
 const courtesy = 30
 
-// overdue is the silence after which any client would have renewed its lease: Linux does after two thirds, ours after one.
+// overdue is the silence after which any client would have renewed its lease: Linux does after two thirds, ours after one third.
 func (x *export) overdue() time.Duration { return x.o.Lease * 3 / 4 }
 
 // renew notes that a request of a client has arrived.
@@ -65,8 +65,8 @@ func (x *export) recallAgain(c *client, now time.Time) {
 	}
 }
 
-// leaseExpired reports whether c loses its locks if they conflict with those of a client, which may be nil. One that has come
-// after a silence began does not wait for its excuses: it may replace the only one that there was.
+// leaseExpired reports whether c loses its locks if asking, which may be nil, wants them. An excuse does not count against a
+// client that has come after the silence began: c may be dead, and that one its replacement.
 func (x *export) leaseExpired(c, asking *client) bool {
 	now := x.o.Now()
 	excused := now.Sub(c.excused.to) < x.o.Lease-x.overdue() && (asking == nil || !asking.began.After(c.excused.from))
