@@ -401,6 +401,36 @@ func TestTaskThatHasExitedGetsNoRequestsWhileItsChangesAreSaved(t *testing.T) {
 	b.state("web.1", model.TaskFinished)
 }
 
+// The state of the next agent lags, so that sees the exit before it sees that the task is to stop.
+func TestTaskThatThePreviousAgentStoppedCountsAsKilled(t *testing.T) {
+	t.Parallel()
+	b, next := newBench(t), newBench(t)
+	next.dir, next.engine = b.dir, b.engine
+	if err := os.WriteFile(b.dir+"/unsaved", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, b := range []*bench{b, next} {
+		b.app(model.AppSpec{Image: "web:1", Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}})
+		b.place("web.1")
+	}
+	stop := &command.StopTasks{Tasks: []string{"web.1"}, Why: "scaled down"}
+	b.start()
+	b.state("web.1", model.TaskRunning)
+	b.do(stop)
+	b.state("web.1", model.TaskKilling)
+	b.stop()
+	b.engine.Exit(containerID("web.1"), 143)
+	if err := os.WriteFile(b.dir+"/unasked", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	next.start()
+	next.until("its changes are being saved", func() bool { _, err := os.Stat(b.dir + "/unasked"); return err != nil })
+	next.do(stop)
+	time.Sleep(200 * time.Millisecond) // nothing shows that the agent has seen it
+	os.Remove(b.dir + "/unsaved")
+	next.state("web.1", model.TaskKilled)
+}
+
 func TestRestartedAgentFindsItsContainersAndTheirExits(t *testing.T) {
 	b := newBench(t)
 	b.start()
