@@ -673,7 +673,7 @@ func TestReleaseAfterReboot(t *testing.T) {
 	must(t, os.WriteFile(here+"/new", nil, 0o600)) // blocks during the grace period
 	log, err := os.ReadFile(filepath.Join(v.dir, "server.log"))
 	must(t, err)
-	if strings.Contains(string(log), "did not come back") {
+	if strings.Contains(string(log), "did not reclaim") {
 		t.Errorf("the server waited until the end of the grace period:\n%s", log)
 	}
 }
