@@ -468,8 +468,7 @@ func TestLostFilesStayLost(t *testing.T) {
 				f := r.file(a.Client, "lost")
 				b := r.client("b")
 				if restart {
-					r.crash()
-					time.Sleep(time.Minute) // the grace period ends
+					r.crash() // b waits for the end of the grace period
 				} else {
 					_, err := b.Getattr(never, nil)
 					must(t, err)

@@ -40,19 +40,20 @@ type export struct {
 	// being fenced.
 	admission sync.Mutex
 
-	mu       sync.Mutex
-	nextID   uint64
-	clients  map[uint64]*client
-	owners   map[string]*client // confirmed
-	sessions map[proto.SessionID]*session
-	files    map[store.Ino]*fileState
-	reclaim  map[string]bool               // owners that may still reclaim; nil after the grace period
-	oldSess  map[proto.SessionID]time.Time // since when they have ended
-	dropped  []*session                    // see draining
-	conns    map[*conn]bool
-	heard    time.Time // the last request of any client
-	closed   bool
-	versions dataVersions
+	mu        sync.Mutex
+	nextID    uint64
+	clients   map[uint64]*client
+	owners    map[string]*client // confirmed
+	sessions  map[proto.SessionID]*session
+	files     map[store.Ino]*fileState
+	reclaim   map[string]bool               // owners that may still reclaim; nil after the grace period
+	oldSess   map[proto.SessionID]time.Time // since when they have ended
+	dropped   []*session                    // see draining
+	conns     map[*conn]bool
+	heard     time.Time // the last request of any client
+	answering period    // from the first reply after an outage to the latest one
+	closed    bool
+	versions  dataVersions
 
 	delegation atomic.Pointer[delegation] // changed with mu held; nil: there is none
 	awaited    atomic.Bool                // the client that had one before a restart may continue with it
@@ -132,11 +133,7 @@ func (x *export) sweep(ctx context.Context) {
 // maybeEndGrace ends the grace period when all clients have reclaimed or it has expired. Called
 // with mu held.
 func (x *export) maybeEndGrace() {
-	if x.reclaim == nil {
-		return
-	}
-	late := x.o.Now().Sub(x.started) > x.o.Grace
-	if len(x.reclaim) > 0 && !late {
+	if x.reclaim == nil || len(x.reclaim) > 0 && !x.graceExpired() {
 		return
 	}
 	var lsn uint64

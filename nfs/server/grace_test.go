@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -86,6 +87,7 @@ func TestLostLockIsNotReclaimedAfterACrash(t *testing.T) {
 func TestLocksAfterASlowReclaimSurvive(t *testing.T) {
 	atEachRequest(t, func(r *rig, a *host, arm func(func())) {
 		r.file(a.Client, "f")
+		r.file(r.host("b").Client, "f") // without another host it would last longer
 		a.cut()
 		r.crash()
 		time.Sleep(r.server().o.Grace - time.Second)
@@ -103,6 +105,29 @@ func TestLocksAfterASlowReclaimSurvive(t *testing.T) {
 		r.crash()
 		must(r.t, f.Write(holder, 0, []byte("x")))
 	})
+}
+
+// A host never returns, and a new one comes some time after the restart.
+func TestGraceEndsInTime(t *testing.T) {
+	for comes, waits := range map[time.Duration]time.Duration{0: 30 * time.Second, time.Minute: 10 * time.Second, originMemory: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newTimelessRig(t)
+			gone := r.host("gone")
+			r.lock(r.file(gone.Client, "f"), nil)
+			gone.cut()
+			defer gone.heal()
+			r.crash()
+			time.Sleep(comes)
+			began := time.Now()
+			r.lock(r.file(r.host("b").Client, "f"), nil)
+			if took := time.Since(began); took < waits || took > waits+2*time.Second {
+				t.Errorf("a host that came after %s waited for %s", comes, took)
+			}
+			if slices.Contains(mustExport(r).vol.Clients(), "gone") {
+				t.Error("a client that missed the grace period may still reclaim")
+			}
+		})
+	}
 }
 
 // A node's last task ends, or the server learns of that, after all others have connected again.

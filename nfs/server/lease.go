@@ -19,14 +19,14 @@ func (x *export) renew(c *client) {
 	x.heard, c.seen = now, now
 }
 
-// silence is a time in which the server has heard nobody: it may have been paused or cut off.
-type silence struct{ from, to time.Time }
+type period struct{ from, to time.Time }
 
-// excuse ends a silence. Clients that have become overdue in it get the rest of their lease from now on.
+// excuse ends a silence, in which the server may have been paused or cut off. Clients that have become overdue in it get the
+// rest of their lease from now on.
 func (x *export) excuse(now time.Time) {
 	for _, c := range x.clients {
 		if x.heard.Sub(c.seen) < x.overdue() && now.Sub(c.seen) > x.overdue() {
-			c.excused = silence{x.heard, now}
+			c.excused = period{x.heard, now}
 			x.recallAgain(c, now)
 		}
 	}
@@ -52,10 +52,16 @@ func (x *export) release(h leaseHold) {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
+	now := x.o.Now()
 	h.c.waiting--
-	if h.c.seen = x.o.Now(); h.c.seen.Sub(h.since) > x.overdue() {
-		x.recallAgain(h.c, h.c.seen)
+	h.c.seen = now
+	if now.Sub(h.since) > x.overdue() {
+		x.recallAgain(h.c, now)
 	}
+	if now.Sub(x.answering.to) > x.o.Lease { // Linux retries an open up to every 15 s, and may send nothing else
+		x.answering.from = now
+	}
+	x.answering.to = now
 }
 
 // recallAgain gives a client that the server has kept waiting the whole time to return the volume.
@@ -71,6 +77,14 @@ func (x *export) leaseExpired(c, asking *client) bool {
 	now := x.o.Now()
 	excused := now.Sub(c.excused.to) < x.o.Lease-x.overdue() && (asking == nil || !asking.began.After(c.excused.from))
 	return c.waiting == 0 && now.Sub(c.seen) > x.o.Lease && !excused
+}
+
+// graceExpired reports whether the grace period ends although clients have not reclaimed. They must have had a lease in which
+// the server answered others. After originMemory it could not tell them which of their writes it has.
+func (x *export) graceExpired() bool {
+	now := x.o.Now()
+	reachable := now.Sub(x.answering.to) <= x.o.Lease && x.answering.to.Sub(x.answering.from) >= x.o.Lease
+	return now.Sub(x.started) > x.o.Grace && reachable || now.Sub(x.started) > originMemory
 }
 
 // abandoned reports whether a client's state is removed although nobody wants its locks.

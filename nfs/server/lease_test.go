@@ -113,6 +113,58 @@ func TestOutageOfTheServerTakesNoLocks(t *testing.T) {
 	t.Run("without a majority", func(t *testing.T) { outage(withoutMajority).try(t, test) })
 }
 
+// The outage begins when the server has restarted, and one of the hosts has reclaimed.
+func TestOutageInTheGracePeriodTakesNoLocks(t *testing.T) {
+	test := func(r *rig, a, b *host, during func(func())) {
+		fa, fb := r.file(a.Client, "f"), r.file(b.Client, "f")
+		r.lock(fa, nil)
+		a.intercept(func([]byte) { time.Sleep(time.Second) })
+		r.restart()
+		time.Sleep(500 * time.Millisecond)
+		a.intercept(nil)
+		during(func() {
+			if err := fb.Lock(never, "o", whole); err != syscall.EAGAIN {
+				r.t.Errorf("the lock of a host that had no chance to reclaim it: %v", err)
+			}
+		})
+		must(r.t, errors.Join(fa.Write(holder, 0, []byte("x")), fa.Commit(holder)))
+	}
+	outage(unplugged).try(t, test)
+}
+
+// A host has waited for more than a lease, but is gone before the end of the grace period.
+func TestGraceGoesOnWhenNobodyWaitsAnyMore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, a, b, _, _ := unplugged(t)
+		f := r.file(a.Client, "f")
+		r.file(b.Client, "f")
+		r.lock(f, nil)
+		a.cut()
+		r.crash()
+		time.Sleep(r.server().o.Lease * 3 / 2)
+		b.cut()
+		defer b.heal()
+		time.Sleep(time.Minute)
+		a.heal()
+		must(t, errors.Join(f.Write(holder, 0, []byte("x")), f.Commit(holder)))
+	})
+}
+
+// The network of a master works only minutes after its start.
+func TestOutageInTheGracePeriodTakesNoDelegation(t *testing.T) {
+	alone(t, func(r *rig, a *host) {
+		f := r.file(a.Client, "f")
+		r.lock(f, nil)
+		a.cut()
+		must(r.t, f.Write(holder, 0, []byte("mine")))
+		r.crash()
+		time.Sleep(originMemory - time.Minute)
+		a.heal()
+		must(r.t, f.Commit(holder))
+		r.wantData(r.file(r.host("b").Client, "f"), "mine")
+	})
+}
+
 // A new host, or "appliance volumes ls", is heard first, and the sweep runs before the others are back.
 func TestVisitorAfterAnOutageTakesNoLocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -42,7 +42,7 @@ var (
 // Defaults of Options.
 const (
 	DefaultLease = 20 * time.Second // for which locks of a dead client block others; see lease.go for exceptions
-	DefaultGrace = 90 * time.Second // maximum; it ends earlier when all clients have reclaimed
+	DefaultGrace = 90 * time.Second // it ends earlier when all clients have reclaimed, and later after an outage
 	helloTimeout = 10 * time.Second // then a peer that sends nothing is disconnected
 )
 

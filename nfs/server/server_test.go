@@ -287,24 +287,6 @@ func TestFenceEndsGrace(t *testing.T) {
 	dead.Close()
 }
 
-func TestGraceEndsInTime(t *testing.T) {
-	r := newRig(t)
-	a := r.client("a")
-	r.lock(r.file(a, "f"), nil)
-	x, _ := r.server().export("v")
-	x.vol.AddClient("gone")
-	r.restart()
-	r.clock.add(31 * time.Second)
-	b := r.client("b")
-	fb := r.file(b, "g") // blocks until the end of the grace period
-	r.lock(fb, nil)
-	for _, c := range mustExport(r).vol.Clients() {
-		if c == "gone" {
-			t.Fatal("a client that missed the grace period may still reclaim")
-		}
-	}
-}
-
 func mustExport(r *rig) *export {
 	x, err := r.server().export("v")
 	if err != nil {

@@ -63,9 +63,8 @@ func TestKilledDuringFsync(t *testing.T) {
 		must(t, f.Write(never, 0, []byte("later")))
 		synctest.Wait()
 		must(t, f.Commit(never))
-		a.cut() // it cannot send anything again
-		r.crash()
-		time.Sleep(time.Minute)
+		a.cut()   // it cannot send anything again
+		r.crash() // b waits for the end of the grace period
 		r.wantData(r.file(r.client("b"), "f"), "later")
 	})
 }
@@ -158,8 +157,7 @@ func TestLateHostRepeatsNoWrites(t *testing.T) {
 	shared(t, func(r *rig, a *host, f *nfsclient.File) {
 		must(t, f.Write(never, 0, []byte("old")))
 		a.cut()
-		r.crash()
-		time.Sleep(time.Minute)
+		r.crash() // b waits for the end of the grace period
 		g := r.file(r.client("b"), "f")
 		must(t, g.Write(never, 0, []byte("new")))
 		must(t, g.Commit(never))
@@ -199,8 +197,7 @@ func TestLostFileSpoilsNoOther(t *testing.T) {
 	shared(t, func(r *rig, a *host, f *nfsclient.File) {
 		must(t, f.Write(never, 0, []byte("data")))
 		a.cut()
-		r.crash()
-		time.Sleep(time.Minute)
+		r.crash() // b waits for the end of the grace period
 		must(t, r.client("b").Remove(never, nil, "f"))
 		a.heal()
 		g := r.file(a.Client, "g")

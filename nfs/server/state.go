@@ -34,10 +34,10 @@ type client struct {
 	locks     map[uint64]*lockState
 	began     time.Time
 	seen      time.Time
-	waiting   int     // its requests without a reply
-	excused   silence // the last one in which it has become overdue
-	reclaimed bool    // sent RECLAIM_COMPLETE
-	late      bool    // could not reclaim a file
+	waiting   int    // its requests without a reply
+	excused   period // the last silence of the server in which it has become overdue
+	reclaimed bool   // sent RECLAIM_COMPLETE
+	late      bool   // could not reclaim a file
 
 	dataVersion proto.DataVersion // it gets a new number for one that is 0
 }
