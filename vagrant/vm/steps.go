@@ -213,10 +213,19 @@ func (t *test) visit(ctx context.Context) error {
 	return nil
 }
 
+// hammered is the output of the program hammer.
 type hammered struct {
-	Transactions int           `json:"transactions"`
-	Longest      time.Duration `json:"longest"`
-	LongestFrom  time.Duration `json:"longest_from"`
+	Transactions       int
+	Transaction, Stall period
+}
+
+type period struct {
+	Began time.Time
+	Took  time.Duration
+}
+
+func (p period) after(start time.Time) string {
+	return fmt.Sprintf("%.1f s from second %.0f", p.Took.Seconds(), p.Began.Sub(start).Seconds())
 }
 
 // hammer has all three agents write to one SQLite database, while one agent restarts and the master of the
@@ -267,7 +276,7 @@ func (t *test) hammer(ctx context.Context) error {
 		if r.err != nil {
 			err = errors.Join(err, fmt.Errorf("SQLite on %s: %w", r.host, r.err))
 		}
-		t.say("%s: %d SQLite transactions, the longest took %.1f s from second %.0f", r.host, r.Transactions, r.Longest.Seconds(), r.LongestFrom.Seconds())
+		t.say("%s: %d SQLite transactions; the longest %s, the longest stall %s", r.host, r.Transactions, r.Transaction.after(began), r.Stall.after(began))
 		want += r.Transactions
 	}
 	for host, run := range on {

@@ -1,14 +1,16 @@
 // Command hammer increments a counter in an SQLite database, which other hosts
-// increment at the same time. It prints how many transactions were committed and
-// the longest one. With the duration 0 it checks the database: it prints the
+// increment at the same time. It prints how many transactions were committed, the
+// longest one, and the longest wait for the server. With the duration 0 it checks the database: it prints the
 // counter, which must be the sum of what all hosts have printed.
 package main
 
 import (
 	"database/sql"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
+	"syscall"
 	"time"
 
 	_ "modernc.org/sqlite"
@@ -16,9 +18,29 @@ import (
 
 // Result is the output.
 type Result struct {
-	Transactions int           `json:"transactions"`
-	Longest      time.Duration `json:"longest"`
-	LongestFrom  time.Duration `json:"longest_from"` // since the first one began
+	Transactions int     `json:"transactions"`
+	Transaction  longest `json:"transaction"` // includes the wait for the locks of other hosts
+	Stall        longest `json:"stall"`       // of statfs(2), which always asks the server
+}
+
+// longest is the longest of several calls.
+type longest struct {
+	Began time.Time     `json:"began"`
+	Took  time.Duration `json:"took"`
+}
+
+// repeat calls f until it fails or the end has come.
+func (l *longest) repeat(end time.Time, pause time.Duration, f func() error) error {
+	for ; time.Now().Before(end); time.Sleep(pause) {
+		began := time.Now()
+		if err := f(); err != nil {
+			return err
+		}
+		if took := time.Since(began); took > l.Took {
+			*l = longest{began, took}
+		}
+	}
+	return nil
 }
 
 func main() {
@@ -52,16 +74,19 @@ func run(args []string) (out Result, err error) {
 	if _, err := db.Exec("create table if not exists log (n integer, id text primary key); create index if not exists numbers on log (n)"); err != nil {
 		return out, err
 	}
-	for began := time.Now(); time.Since(began) < length; out.Transactions++ {
-		at := time.Now()
-		if err := increment(db, fmt.Sprintf("%s-%d", args[1], out.Transactions)); err != nil {
-			return out, fmt.Errorf("transaction %d: %w", out.Transactions, err)
-		}
-		if took := time.Since(at); took > out.Longest {
-			out.Longest, out.LongestFrom = took, at.Sub(began)
-		}
+	end, watched := time.Now().Add(length), make(chan error)
+	go func() {
+		watched <- out.Stall.repeat(end, 250*time.Millisecond, func() error { return syscall.Statfs(args[0], new(syscall.Statfs_t)) })
+	}()
+	err = out.Transaction.repeat(end, 0, func() error {
+		out.Transactions++
+		return increment(db, fmt.Sprintf("%s-%d", args[1], out.Transactions))
+	})
+	if err != nil {
+		err = fmt.Errorf("transaction %d: %w", out.Transactions, err)
 	}
-	return out, nil
+	err = errors.Join(err, os.NewSyscallError("statfs", <-watched))
+	return out, err
 }
 
 // increment reads the counter and writes the next number, so that two hosts that
