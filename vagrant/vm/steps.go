@@ -225,7 +225,7 @@ type period struct {
 }
 
 func (p period) after(start time.Time) string {
-	return fmt.Sprintf("%.1f s from second %.0f", p.Took.Seconds(), p.Began.Sub(start).Seconds())
+	return fmt.Sprintf("%.1f s from %.0fs", p.Took.Seconds(), p.Began.Sub(start).Seconds())
 }
 
 // hammer has all three agents write to one SQLite database, while one agent restarts and the master of the
@@ -239,48 +239,59 @@ func (t *test) hammer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	const command = " $(ls -d /var/lib/appliance/mounts/" + volume + "@*)/hammer.db"
-	on := map[string]func(string) (string, error){
-		"ms1": func(args string) (string, error) {
-			return output(ctx, appliance, "lab", "exec", "--dir", t.lab(), "ms1", "--", "sh", "-c", binary+command+args)
-		},
+	const dir = " $(ls -d /var/lib/appliance/mounts/" + volume + "@*)"
+	ms1 := func(command string) (string, error) {
+		return output(ctx, appliance, "lab", "exec", "--dir", t.lab(), "ms1", "--", "sh", "-c", command)
 	}
+	on := map[string]func(string) (string, error){"ms1": func(host string) (string, error) { return ms1(binary + dir + " " + host) }}
 	for _, g := range t.guests {
-		on[g.name] = func(args string) (string, error) { return g.run(ctx, "/vagrant/bin/hammer"+command+args) }
+		on[g.name] = func(host string) (string, error) { return g.run(ctx, "/vagrant/bin/hammer"+dir+" "+host) }
 	}
 	type end struct {
 		host string
 		hammered
 		err error
 	}
-	results, began := make(chan end, len(on)), time.Now()
+	results := make(chan end, len(on))
 	for host, run := range on {
 		go func() {
-			out, err := decode[hammered](run(" " + host + " 90s"))
+			out, err := decode[hammered](run(host))
 			results <- end{host, out, err}
 		}()
 	}
-	time.Sleep(20 * time.Second)
+	for host := range on { // a guest may need a minute
+		if err := eventually(ctx, 5*time.Minute, func() error { _, err := ms1("ls" + dir + "/" + host + ".began"); return err }); err != nil {
+			if len(results) > 0 {
+				err = (<-results).err
+			}
+			return fmt.Errorf("SQLite does not begin: %w", err)
+		}
+	}
+	t.say("all three write to one SQLite database")
 	if _, err := t.guests[0].run(ctx, "systemctl restart appliance"); err != nil {
 		return err
 	}
-	t.say("vm1: its service is restarted from second 20 to %.0f of the SQLite test", time.Since(began).Seconds())
+	t.say("vm1: its service is restarted")
 	lost, err := t.loseMaster(ctx)
 	if err != nil {
 		return err
 	}
-	t.say("%s: has lost power in second %.0f", lost, time.Since(began).Seconds())
+	t.say("%s: has lost power", lost)
+	time.Sleep(15 * time.Second)
+	if _, err := ms1("touch" + dir + "/stop"); err != nil {
+		return err
+	}
 	want := 0
 	for range on {
 		r := <-results
 		if r.err != nil {
 			err = errors.Join(err, fmt.Errorf("SQLite on %s: %w", r.host, r.err))
 		}
-		t.say("%s: %d SQLite transactions; the longest %s, the longest stall %s", r.host, r.Transactions, r.Transaction.after(began), r.Stall.after(began))
+		t.say("%s: %d SQLite transactions; the longest %s, the longest stall %s", r.host, r.Transactions, r.Transaction.after(t.began), r.Stall.after(t.began))
 		want += r.Transactions
 	}
 	for host, run := range on {
-		got, cerr := decode[hammered](run(" " + host + " 0s"))
+		got, cerr := decode[hammered](run(""))
 		if cerr == nil && got.Transactions != want {
 			cerr = fmt.Errorf("%d of %d transactions", got.Transactions, want)
 		}
@@ -296,7 +307,7 @@ func (t *test) hammer(ctx context.Context) error {
 
 // loseMaster switches the master off that serves the volume.
 func (t *test) loseMaster(ctx context.Context) (string, error) {
-	time.Sleep(20 * time.Second)
+	time.Sleep(25 * time.Second) // the restarted node needs about half of that
 	volumes, err := decode[[]struct{ Name, Primary string }](t.cluster(ctx, "volumes", "--json"))
 	if err != nil {
 		return "", err

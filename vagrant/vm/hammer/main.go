@@ -1,7 +1,11 @@
 // Command hammer increments a counter in an SQLite database, which other hosts
-// increment at the same time. It prints how many transactions were committed, the
-// longest one, and the longest wait for the server. With the duration 0 it checks the database: it prints the
-// counter, which must be the sum of what all hosts have printed.
+// increment at the same time.
+//
+//	hammer DIR HOST
+//
+// creates the file HOST.began in DIR after its first transaction, and goes on until there is a file "stop". It prints how
+// many transactions were committed, the longest one, and the longest wait for the server. Without HOST it checks the
+// database: it prints the counter, which must be the sum of what all hosts have printed.
 package main
 
 import (
@@ -10,7 +14,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"syscall"
 	"time"
 
 	_ "modernc.org/sqlite"
@@ -20,7 +23,7 @@ import (
 type Result struct {
 	Transactions int     `json:"transactions"`
 	Transaction  longest `json:"transaction"` // includes the wait for the locks of other hosts
-	Stall        longest `json:"stall"`       // of statfs(2), which always asks the server
+	Stall        longest `json:"stall"`       // of a request that needs no lock
 }
 
 // longest is the longest of several calls.
@@ -29,18 +32,13 @@ type longest struct {
 	Took  time.Duration `json:"took"`
 }
 
-// repeat calls f until it fails or the end has come.
-func (l *longest) repeat(end time.Time, pause time.Duration, f func() error) error {
-	for ; time.Now().Before(end); time.Sleep(pause) {
-		began := time.Now()
-		if err := f(); err != nil {
-			return err
-		}
-		if took := time.Since(began); took > l.Took {
-			*l = longest{began, took}
-		}
+func (l *longest) measure(f func() error) error {
+	began := time.Now()
+	err := f()
+	if took := time.Since(began); took > l.Took {
+		*l = longest{began, took}
 	}
-	return nil
+	return err
 }
 
 func main() {
@@ -55,38 +53,51 @@ func main() {
 }
 
 func run(args []string) (out Result, err error) {
-	if len(args) != 3 {
-		return out, fmt.Errorf("want: FILE HOST DURATION")
+	if len(args) != 1 && len(args) != 2 {
+		return out, errors.New("want: DIR [HOST]")
 	}
-	length, err := time.ParseDuration(args[2])
-	if err != nil {
-		return out, err
-	}
-	db, err := sql.Open("sqlite", "file:"+args[0]+"?_pragma=busy_timeout(300000)&_pragma=journal_mode(DELETE)&_pragma=synchronous(FULL)&_txlock=immediate")
+	db, err := sql.Open("sqlite", "file:"+args[0]+"/hammer.db?_pragma=busy_timeout(300000)&_pragma=journal_mode(DELETE)&_pragma=synchronous(FULL)&_txlock=immediate")
 	if err != nil {
 		return out, err
 	}
 	defer db.Close()
 	db.SetMaxOpenConns(1)
-	if length == 0 {
+	if len(args) == 1 {
 		return check(db)
 	}
-	if _, err := db.Exec("create table if not exists log (n integer, id text primary key); create index if not exists numbers on log (n)"); err != nil {
-		return out, err
-	}
-	end, watched := time.Now().Add(length), make(chan error)
-	go func() {
-		watched <- out.Stall.repeat(end, 250*time.Millisecond, func() error { return syscall.Statfs(args[0], new(syscall.Statfs_t)) })
-	}()
-	err = out.Transaction.repeat(end, 0, func() error {
-		out.Transactions++
-		return increment(db, fmt.Sprintf("%s-%d", args[1], out.Transactions))
+	return hammer(db, args[0], args[1])
+}
+
+func hammer(db *sql.DB, dir, host string) (out Result, err error) {
+	err = out.Transaction.measure(func() error {
+		_, err := db.Exec("create table if not exists log (n integer, id text primary key); create index if not exists numbers on log (n)")
+		return err
 	})
-	if err != nil {
-		err = fmt.Errorf("transaction %d: %w", out.Transactions, err)
+	var stall longest
+	stopped := make(chan error, 1)
+	go func() { stopped <- await(dir+"/stop", &stall) }()
+	for ; err == nil && len(stopped) == 0; out.Transactions++ {
+		err = out.Transaction.measure(func() error { return increment(db, fmt.Sprintf("%s-%d", host, out.Transactions)) })
+		if err == nil && out.Transactions == 0 {
+			err = os.WriteFile(dir+"/"+host+".began", nil, 0o644)
+		}
 	}
-	err = errors.Join(err, os.NewSyscallError("statfs", <-watched))
+	if err != nil {
+		return out, fmt.Errorf("transaction %d: %w", out.Transactions, err)
+	}
+	err = <-stopped
+	out.Stall = stall
 	return out, err
+}
+
+// await returns when a file is there. Neither client of volumes caches for long that it is not.
+func await(file string, stall *longest) error {
+	for end := time.Now().Add(10 * time.Minute); ; time.Sleep(250 * time.Millisecond) {
+		err := stall.measure(func() error { _, err := os.Stat(file); return err })
+		if !errors.Is(err, os.ErrNotExist) || time.Now().After(end) {
+			return err
+		}
+	}
 }
 
 // increment reads the counter and writes the next number, so that two hosts that
