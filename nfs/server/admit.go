@@ -41,7 +41,7 @@ func (x *export) admit(nc net.Conn, peer string) (*conn, error) {
 	if err := x.fenceFor(peer); err != nil {
 		return nil, err
 	}
-	c := &conn{x: x, c: nc, peer: peer, gone: make(chan struct{}), done: make(chan struct{})}
+	c := &conn{x: x, c: nc, peer: peer, sending: make(chan struct{}, 1), gone: make(chan struct{}), done: make(chan struct{})}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.closed {

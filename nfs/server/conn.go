@@ -24,12 +24,12 @@ var errClosed = errors.New("volume closed")
 
 // conn is one transport connection. Replies may be sent in any order.
 type conn struct {
-	x    *export
-	c    net.Conn
-	peer string
-	wmu  sync.Mutex
-	gone chan struct{} // closed when the connection has ended
-	done chan struct{} // closed when no request of the connection is running
+	x       *export
+	c       net.Conn
+	peer    string
+	sending chan struct{} // holds one while a reply is written; a wait for a mutex would stop the clock of synctest
+	gone    chan struct{} // closed when the connection has ended
+	done    chan struct{} // closed when no request of the connection is running
 }
 
 // leave closes an admitted connection.
@@ -113,8 +113,8 @@ func (c *conn) handle(ctx context.Context, rec []byte) error {
 }
 
 func (c *conn) send(b []byte) error {
-	c.wmu.Lock()
-	defer c.wmu.Unlock()
+	c.sending <- struct{}{}
+	defer func() { <-c.sending }()
 	c.c.SetWriteDeadline(time.Now().Add(writeTimeout))
 	_, err := c.c.Write(b)
 	return err

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/nfs/proto"
@@ -68,7 +69,7 @@ func recordOf(uid uint32, n int, ops func(e *xdr.Encoder)) []byte {
 // raw sends a record and returns the COMPOUND's status and the rest of the reply.
 func (w *wire) raw(rec []byte) (proto.Status, *xdr.Decoder) {
 	var out sink
-	c := &conn{x: w.x, c: &out, peer: "test"}
+	c := &conn{x: w.x, c: &out, peer: "test", sending: make(chan struct{}, 1)}
 	if err := c.handle(context.Background(), append([]byte(nil), rec...)); err != nil {
 		return proto.ErrServerFault, nil
 	}
@@ -364,6 +365,25 @@ func FuzzCompound(f *testing.F) {
 		}
 		if err := w.x.vol.Err(); err != nil {
 			t.Fatalf("a request stopped the volume: %v", err)
+		}
+	})
+}
+
+// Several replies wait for it. That must not stop the clock of synctest either, as it did in tests that cut a host off.
+func TestPeerThatDoesNotReadIsDisconnected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, err := newTimelessRig(t).dial(t.Context())
+		must(t, err)
+		defer c.Close()
+		var e xdr.Encoder
+		rpc.StartRecord(&e)
+		rpc.EncodeCall(&e, 1, proto.ProcNull, rpc.Cred{}, "peer")
+		rpc.EndRecord(&e)
+		_, err = c.Write(bytes.Repeat(e.B, 3))
+		must(t, err)
+		time.Sleep(writeTimeout + time.Second)
+		if _, err := c.Write(e.B); err == nil {
+			t.Error("it is still connected")
 		}
 	})
 }
