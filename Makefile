@@ -59,7 +59,7 @@ quick: ## vet, the house rules, and all tests that are quick and need no root (P
 	CI= go test -short -vet=all -p 6 -parallel 6 $(PACKAGES)
 
 # Tests that start a lab and do not measure: as many run at once as there are processors, because they wait most of the time.
-LABS := TestCareOfVolumes|TestCertificates|TestComposeOnOneServer|TestFullMaster|TestMastersAwayForADay|TestNames|TestNewServer|TestNobodyIsCut|TestOneServer|TestPartialPartitions|TestPostgreSQL|TestPowerFailure|TestRecovery|TestRollingUpgrade|TestUpgradesCutNobody
+LABS := TestCareOfVolumes|TestCertificates|TestComposeOnOneServer|TestFullMaster|TestMasterThatIsBehind|TestMastersAwayForADay|TestNames|TestNewServer|TestNobodyIsCut|TestOneServer|TestPartialPartitions|TestPostgreSQL|TestPowerFailure|TestRecovery|TestRollingUpgrade|TestUpgradesCutNobody
 
 # Tests that measure simulated time. With the race detector they need eight times as much processor time.
 SIMULATED := TestDeathIsKnownInTwoSeconds|TestMastersThatRunLateKeepTheirLeader|TestPartitionDoesNotDelayTheNextElection|TestSilentLeaderIsReplacedInTurn|TestOutagesAreNoOverload

@@ -59,13 +59,15 @@ func (n *Node) ping(ctx context.Context, node string) bool {
 const syncTime = 20 * time.Second
 
 func (c apiCluster) Sync(ctx context.Context) error {
-	if c.n.checkup.Stuck(c.n.cfg.ID) {
-		return model.Errorf(model.CodeUnavailable, "the state of %s is not current", c.n.cfg.Name).Because("this master cannot write its log to disk").
-			Try("run the command on another master; see what the disk needs: appliance doctor")
-	}
 	ctx, cancel := context.WithTimeout(ctx, syncTime)
 	defer cancel()
-	return core.Unavailable(c.n.core.Linearize(ctx))
+	if !c.n.checkup.Stuck(c.n.cfg.ID) {
+		if err := c.n.core.Linearize(ctx); err == nil || !c.n.checkup.Stuck(c.n.cfg.ID) { // a hung disk takes seconds to show
+			return core.Unavailable(err)
+		}
+	}
+	return model.Errorf(model.CodeUnavailable, "the state of %s is not current", c.n.cfg.Name).Because("this master cannot write its log to disk").
+		Try("run the command on another master; see what the disk needs: appliance doctor")
 }
 
 func (c apiCluster) Confirm(ctx context.Context) (time.Time, bool) { return c.n.ready.Confirm(ctx) }

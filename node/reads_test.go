@@ -72,6 +72,12 @@ func TestReadsWithoutALeaderAreMarked(t *testing.T) {
 				t.Errorf("%s: %s is %d, stale %q", p.id, path, w.Code, got)
 			}
 		}
+		w := httptest.NewRecorder()
+		soon, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+		n.ready.Linearizable(marathon).ServeHTTP(w, httptest.NewRequest(http.MethodPut, "/v2/apps/web?stale", nil).WithContext(soon))
+		if cancel(); w.Code != http.StatusServiceUnavailable {
+			t.Errorf("%s: a change of an app that may be outdated: %d", p.id, w.Code)
+		}
 	}
 	for _, m := range masters[1:] {
 		m.start(t, list)

@@ -39,6 +39,8 @@ var (
 	ErrNoLeader = errors.New("the cluster has no leader")
 	// ErrUnknownOutcome says that a proposal may or may not become part of the log.
 	ErrUnknownOutcome = errors.New("the outcome of the change is unknown")
+	// ErrBehind says that this node has not applied in time what the cluster has committed.
+	ErrBehind = errors.New("this node is behind the cluster")
 	// ErrTooLarge says that a proposal exceeds MaxPayload.
 	ErrTooLarge = errors.New("the change is too large")
 	// ErrDenied says that the leader refused a proposal or a call of this peer.

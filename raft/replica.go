@@ -231,7 +231,7 @@ func (r *Replica) WaitApplied(ctx context.Context, index uint64) error {
 		case <-r.halt:
 			return r.Err()
 		case <-ctx.Done():
-			return fmt.Errorf("wait for log index %d (this node is at %d): %w", index, r.applied.Load(), context.Cause(ctx))
+			return fmt.Errorf("%w: wait for log index %d at %d: %w", ErrBehind, index, r.applied.Load(), context.Cause(ctx))
 		}
 	}
 	return nil

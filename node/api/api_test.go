@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -81,7 +82,7 @@ func (c cluster) Sync(context.Context) error {
 	return c.noSync
 }
 
-func (c cluster) Confirm(context.Context) (time.Time, bool) { return c.asOf, c.noSync == nil }
+func (c cluster) Confirm(ctx context.Context) (time.Time, bool) { return c.asOf, c.Sync(ctx) == nil }
 
 func (c cluster) Catalog(context.Context) (*discovery.Table, error) {
 	return discovery.Catalog(c.Store.Snapshot(), commandtest.NewLiveness()), nil
@@ -256,10 +257,37 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
+// What a stream names may just have been made through another node, or through this one while it was behind.
+func TestStreamsAskBeforeTheySayThatNothingIsThere(t *testing.T) {
+	spec := model.DefaultSpec()
+	spec.ID, spec.Image = "/test/web", "web"
+	made := []command.Command{
+		&command.CreateRelease{Release: model.Release{App: spec.ID, Spec: spec}, Instances: 1, Deployment: model.Deployment{ID: "x", Kind: "deploy"}},
+		&command.CreateTasks{Tasks: []model.Task{{ID: "x", App: spec.ID, Env: "test", Release: 1}}},
+		&command.EndDeployment{ID: "x", State: model.DeploymentSucceeded},
+	}
+	for _, route := range [][2]string{{"GET", "/deployments/x/watch"}, {"GET", "/logs/x"}, {"POST", "/exec/x"}} {
+		h := newFixture(t)
+		want := func(status int, when string) {
+			t.Helper()
+			if resp := h.call(t, route[0], route[1], "", nil); resp.StatusCode != status {
+				t.Errorf("%s %s: %s", route[1], when, resp.Status)
+			}
+		}
+		want(404, "before it is made")
+		h.noSync = errors.New("no leader")
+		want(503, "when nobody knows")
+		h.noSync, h.late = nil, made
+		want(200, "when it is made")
+		h.noSync = errors.New("no leader")
+		want(200, "when it is known, without a leader")
+	}
+}
+
 func TestAllRoutesNeedPermission(t *testing.T) {
 	h := newFixture(t)
 	h.deny = model.Errorf(model.CodeDenied, "no")
-	for _, c := range [][2]string{{"GET", "/status"}, {"GET", "/tokens"}, {"GET", "/logs/x"}, {"GET", "/deployments/x/watch"},
+	for _, c := range [][2]string{{"GET", "/status"}, {"GET", "/tokens"}, {"GET", "/logs/x"}, {"GET", "/deployments/x/watch"}, {"POST", "/exec/x"},
 		{"POST", "/deploy"}, {"POST", "/promote"}, {"POST", "/scale"}, {"POST", "/rollback"}, {"POST", "/restart"}, {"POST", "/stop"},
 		{"POST", "/drain"}, {"POST", "/nodes/set"}, {"POST", "/environments"}, {"POST", "/tokens/join"}, {"POST", "/tokens/api"},
 		{"DELETE", "/tokens/x"}, {"DELETE", "/nodes/ms1"}, {"DELETE", "/volumes/x"}, {"DELETE", "/environments/x"}} {

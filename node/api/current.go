@@ -4,6 +4,9 @@ import (
 	"context"
 	"net/http"
 	"time"
+
+	"appliance/raft/model"
+	"appliance/raft/state"
 )
 
 // StaleHeader marks an answer that no leader has confirmed to be current. Its
@@ -34,6 +37,23 @@ func (s *Server) current(fn handler) handler {
 		}
 		return fn(w, r)
 	}
+}
+
+// having returns a state for which has is true, for streams, which need no leader. Only a state that is confirmed to be
+// current shows that what they name does not exist: it may just have been made. list is a command that lists such things.
+func (s *Server) having(ctx context.Context, what, list string, has func(*state.Snapshot) bool) (*state.Snapshot, error) {
+	if snap := s.Store.Snapshot(); has(snap) {
+		return snap, nil
+	}
+	_, confirmed := s.Cluster.Confirm(ctx)
+	switch snap := s.Store.Snapshot(); {
+	case has(snap):
+		return snap, nil
+	case confirmed:
+		return nil, model.Errorf(model.CodeNotFound, "there is no %s", what).Try("list them with: %s", list)
+	}
+	return nil, model.Errorf(model.CodeUnavailable, "this node does not know %s", what).Because("its state may not be current: no leader has confirmed it").
+		Try("try again, or on another node; list them with: %s", list)
 }
 
 // MarkStale sets StaleHeader; a zero asOf means unknown.

@@ -157,7 +157,7 @@ func (s *Server) Handler() http.Handler {
 		return s.Metrics(w)
 	})
 	s.raw("GET", "/access", readApps(""), s.accessLog)
-	s.mux.HandleFunc("POST "+Prefix+"/exec/{task}", answered(s.exec))
+	s.raw("POST", "/exec/{task}", readApps(""), s.exec)
 	post(s, "/deploy", func(r *DeployRequest) Need { return Need{Write: true, Deploy: envOf(r.App, r.Env)} }, s.deploy)
 	post(s, "/run", func(r *RunRequest) Need { return Need{Write: true, Private: true, Deploy: envOf(r.App, r.Env)} }, s.run)
 	post(s, "/images/fetch", func(*ImageRequest) Need { return Need{Write: true, Push: true} }, s.fetchImage)

@@ -24,21 +24,17 @@ const keepAlive = 5 * time.Second
 // one at every change. The last has done set.
 func (s *Server) watch(w http.ResponseWriter, r *http.Request) error {
 	id := r.PathValue("id")
+	snap, err := s.having(r.Context(), "deployment "+id, "appliance status", func(snap *state.Snapshot) bool { return state.Deployments.Get(snap, id) != nil })
+	if err != nil {
+		return err
+	}
 	rc := http.NewResponseController(w)
 	enc := json.NewEncoder(w)
-	started := false
-	for {
-		snap := s.Store.Snapshot()
+	w.Header().Set("Content-Type", "application/x-ndjson")
+	for ; ; snap = s.Store.Snapshot() {
 		p := progress(snap, id)
-		if p == nil && !started {
-			return model.Errorf(model.CodeNotFound, "there is no deployment %s", id)
-		}
 		if p == nil {
 			return nil // removed from the history meanwhile
-		}
-		if !started {
-			started = true
-			w.Header().Set("Content-Type", "application/x-ndjson")
 		}
 		p.Deployment = s.quoted(r, p.Deployment)
 		if err := enc.Encode(p); err != nil {
@@ -76,15 +72,24 @@ func progress(snap *state.Snapshot, id string) *Progress {
 	return p
 }
 
+// task returns the task that the path of r names.
+func (s *Server) task(r *http.Request) (t *model.Task, err error) {
+	id := r.PathValue("task")
+	_, err = s.having(r.Context(), "task "+id, "appliance ps --all", func(snap *state.Snapshot) bool {
+		t = state.Tasks.Get(snap, id)
+		return t != nil
+	})
+	return t, err
+}
+
 // TailNone as the parameter tail skips all earlier output. 0, or no parameter,
 // returns all of it.
 const TailNone = "-1"
 
 func (s *Server) logs(w http.ResponseWriter, r *http.Request) error {
-	snap := s.Store.Snapshot()
-	t := state.Tasks.Get(snap, r.PathValue("task"))
-	if t == nil {
-		return model.Errorf(model.CodeNotFound, "there is no task %s", r.PathValue("task")).Try("list them with: appliance ps --all")
+	t, err := s.task(r)
+	if err != nil {
+		return err
 	}
 	if err := s.Authorize(r, readApps(t.Env)); err != nil {
 		return err
@@ -158,9 +163,9 @@ func (b *begun) Write(p []byte) (int, error) {
 
 // exec needs the permission to deploy: whoever has that can read the same secrets and change the same data anyway.
 func (s *Server) exec(w http.ResponseWriter, r *http.Request) error {
-	t := state.Tasks.Get(s.Store.Snapshot(), r.PathValue("task"))
-	if t == nil {
-		return model.Errorf(model.CodeNotFound, "there is no task %s", r.PathValue("task")).Try("list them with: appliance ps")
+	t, err := s.task(r)
+	if err != nil {
+		return err
 	}
 	if err := s.Authorize(r, Need{Write: true, Private: true, Deploy: t.Env}); err != nil {
 		return err

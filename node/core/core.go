@@ -207,6 +207,27 @@ func (p Compact) Propose(ctx context.Context, c command.Command) (command.Result
 	return p.commit(ctx, c, raw)
 }
 
+// Applied is a Proposer for requests whose answer is made from the local state. It returns when that has the change,
+// which the other proposers await for only a second. After applyTime it returns all the same: the change was made.
+type Applied struct {
+	Next  command.Proposer
+	Store *state.Store
+}
+
+// applyTime leaves a request, which may take 15 s, time for its answer.
+const applyTime = 10 * time.Second
+
+// Propose implements command.Proposer.
+func (p Applied) Propose(ctx context.Context, c command.Command) (command.Result, error) {
+	res, err := p.Next.Propose(ctx, c)
+	if err == nil {
+		ctx, cancel := context.WithTimeout(ctx, applyTime)
+		defer cancel()
+		_ = p.Store.WaitIndex(ctx, res.Index)
+	}
+	return res, err
+}
+
 // commit proposes c, which raw encodes.
 func (p Proposer) commit(ctx context.Context, c command.Command, raw []byte) (command.Result, error) {
 	_, v, err := p.Core.Propose(ctx, raw)
@@ -228,6 +249,9 @@ func Unavailable(err error) error {
 	case errors.Is(err, raft.ErrUnknownOutcome): // first: it wraps the error of the last attempt, which may have found no leader
 		return model.Errorf(model.CodeUnavailable, "it is not known whether the change was made").Because("%v", err).
 			Try("check the present state before you try again; see whether a majority of the masters answers: appliance status")
+	case errors.Is(err, raft.ErrBehind):
+		return model.Errorf(model.CodeUnavailable, "the state of this node is not current").Because("it has not got the last changes of the cluster in time").
+			Try("run the command on another node; see whether this one's disk or link is slow: appliance doctor")
 	case errors.Is(err, raft.ErrNoLeader), errors.Is(err, context.DeadlineExceeded):
 		return model.Errorf(model.CodeUnavailable, "the cluster cannot accept changes now").Because("%s", Leaderless(err)).
 			Try("a majority of the masters must run and reach each other; see which ones answer: appliance status")

@@ -1,11 +1,13 @@
 package readiness
 
 import (
+	"context"
 	"encoding/json"
 	"net/http"
 	"strings"
 
 	"appliance/node/api"
+	"appliance/node/core"
 )
 
 // Handler has requests wait for the gate, and refuses them if it stays closed.
@@ -57,13 +59,23 @@ func Refuse(w http.ResponseWriter, r *http.Request, err error) {
 	}
 }
 
-// Linearizable makes the reads of Marathon's API linearizable. While there is no leader
-// they are answered from the local state and marked as stale; so are, without a mark,
-// those with ?stale.
+// Linearizable makes the requests of Marathon's API linearizable. While there is no leader,
+// reads are answered from the local state and marked as stale; so are, without a mark,
+// those with ?stale. A change is refused unless the state is current, because it is made
+// from the app's last release, and would undo what this node does not know.
 func (g *Gate) Linearizable(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		reads := r.Method == http.MethodGet || r.Method == http.MethodHead
-		if reads && strings.HasPrefix(r.URL.Path, "/v2/") && r.URL.Path != "/v2/events" && !r.URL.Query().Has("stale") {
+		switch {
+		case !strings.HasPrefix(r.URL.Path, "/v2/"):
+		case !reads:
+			ctx, cancel := context.WithTimeout(r.Context(), changeWait)
+			defer cancel()
+			if err := g.Core.Linearize(ctx); err != nil {
+				Refuse(w, r, core.Unavailable(err))
+				return
+			}
+		case r.URL.Path != "/v2/events" && !r.URL.Query().Has("stale"):
 			if led, confirmed := g.Confirm(r.Context()); !confirmed {
 				api.MarkStale(w.Header(), led)
 			}

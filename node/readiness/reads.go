@@ -12,6 +12,8 @@ const (
 	// leastReadWait is how long a read waits in any case: there may be a leader that this
 	// node does not know of yet. A confirmation takes milliseconds.
 	leastReadWait = 200 * time.Millisecond
+	// changeWait is how long a change waits for the state that it is based on.
+	changeWait = 10 * time.Second
 )
 
 // Confirm waits until a read of the local state is linearizable. If no leader confirms

@@ -137,7 +137,10 @@ func (c *call) create() error {
 	}
 	c.snap = c.Store.Snapshot()
 	a := state.Apps.Get(c.snap, ch.spec.ID)
-	if a == nil {
+	switch {
+	case c.snap.Index() < c.made:
+		return model.Errorf(model.CodeUnavailable, "App '%s' was created, but cannot be shown", ch.spec.ID).Because("this node is behind the cluster").Try("ask another node")
+	case a == nil:
 		return notFound("App '%s' was deleted at once", ch.spec.ID)
 	}
 	out := c.render(a, c.release(a), true)

@@ -729,3 +729,12 @@ func TestOptionsOfVolumes(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 }
+
+func TestNodeThatIsBehindDoesNotCallANewAppDeleted(t *testing.T) {
+	r := newRig(t, false)
+	ahead := newRig(t, false)
+	r.server.Proposer = ahead.Cluster
+	if out := r.want(http.StatusServiceUnavailable, "POST", "/v2/apps", notejam); !strings.Contains(out["_raw"].(string), "was created") {
+		t.Error(out["_raw"])
+	}
+}

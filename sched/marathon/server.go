@@ -67,6 +67,7 @@ type call struct {
 	r    *http.Request
 	snap *state.Snapshot
 	now  time.Time
+	made uint64 // log index of the request's last change
 }
 
 // ServeHTTP implements http.Handler for /v2/..., /ping and /metrics.
@@ -140,7 +141,9 @@ func (c *call) flag(name string) bool { return c.r.URL.Query().Get(name) == "tru
 func (c *call) propose(cmd command.Command) (command.Result, error) {
 	ctx, cancel := context.WithTimeout(c.r.Context(), writeTimeout)
 	defer cancel()
-	return command.Do(ctx, c.Proposer, cmd)
+	res, err := command.Do(ctx, c.Proposer, cmd)
+	c.made = res.Index
+	return res, err
 }
 
 func stamp(t time.Time) string { return t.UTC().Format(timeFormat) }

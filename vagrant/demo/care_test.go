@@ -147,10 +147,7 @@ func TestPartialPartitions(t *testing.T) {
 // TestFullMaster changes volumes while a master cannot write its log. That one does not learn what it shall do.
 func TestFullMaster(t *testing.T) {
 	t.Parallel()
-	needs.Root(t)
-	c := care{onlyMachines(t, newDemo(t), "mm1", "mm2", "mm3"), t}
-	c.must("lab", "up", "--cluster", c.o.ClusterFile, "--name", c.o.Name, "--lying-disks")
-	c.check(c.open())
+	c := newCareWithFaultyDisks(t)
 	c.must("volumes", "create", "old")
 	full := "mm3"
 	if c.leader() == full {
@@ -183,6 +180,32 @@ func TestFullMaster(t *testing.T) {
 	c.volume("old")
 }
 
+// TestMasterThatIsBehind sends changes to a master whose disk is slow. The others commit them seconds before it applies them.
+func TestMasterThatIsBehind(t *testing.T) {
+	t.Parallel()
+	c := newCareWithFaultyDisks(t)
+	c.buildShell("web", "mm1", "")
+	leader, slow := c.leader(), "mm3"
+	if leader == slow {
+		slow = "mm2"
+	}
+	on := func(machine string, command ...string) []string {
+		return append([]string{"lab", "exec", machine, "--"}, command...)
+	}
+	marathon := func(machine, method, path, body string) []string {
+		return on(machine, "curl", "-sS", "-X", method, "-H", "Content-Type: application/json", "-d", body, "localhost:8080/v2/apps"+path)
+	}
+	c.must("chaos", "slowdisk", slow, "--delay", "1200ms", "--for", "5m", "--dir", c.o.Dir)
+	c.says("203.0.113.0/24", on(slow, "appliance", "ports", "set", "--trust-proxies", "203.0.113.0/24")...)
+	c.says(`"deployments"`, marathon(slow, "POST", "", `{"id": "web", "instances": 0, "container": {"docker": {"image": "web"}}}`)...)
+	c.says("deploymentId", marathon(leader, "PUT", "/web?force=true", `{"env": {"FIRST": "1"}}`)...)
+	c.says("deploymentId", marathon(slow, "PUT", "/web?force=true", `{"labels": {"SECOND": "2"}}`)...)
+	for _, change := range []string{"FIRST", "SECOND"} {
+		c.says(change, marathon(leader, "GET", "/web", "")...)
+	}
+	c.says("sha256:", on(slow, "appliance", "restart", "web", "--detach", "--json")...)
+}
+
 // care is a lab whose machines are masters that run apps. Its methods end the test if something fails.
 type care struct {
 	*Demo
@@ -193,6 +216,16 @@ func newCare(t *testing.T, machines ...string) care {
 	t.Helper()
 	c := care{onlyMachines(t, newDemo(t), machines...), t}
 	c.must("lab", "up", "--cluster", c.o.ClusterFile, "--name", c.o.Name)
+	c.check(c.open())
+	return c
+}
+
+// newCareWithFaultyDisks returns three masters whose disks chaos can make full or slow.
+func newCareWithFaultyDisks(t *testing.T) care {
+	t.Helper()
+	needs.Root(t)
+	c := care{onlyMachines(t, newDemo(t), "mm1", "mm2", "mm3"), t}
+	c.must("lab", "up", "--cluster", c.o.ClusterFile, "--name", c.o.Name, "--lying-disks")
 	c.check(c.open())
 	return c
 }

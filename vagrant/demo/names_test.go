@@ -25,8 +25,8 @@ well=0 failed=0
 while :; do
   line=
   { printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3; read -t 60 -r line <&3; } 3<>/dev/tcp/notejam/8000
-  case $line in *200*) well=$((well + 1)) ;; *) failed=$((failed + 1)) ;; esac
-  echo $well $failed >/tmp/count
+  case $line in *200*) well=$((well + 1)) ;; *) failed=$((failed + 1)); echo "$EPOCHREALTIME: failed with the answer '$line'" ;; esac
+  echo $well $failed 1<>/tmp/count # not truncated, so that nobody finds it empty
   sleep 0.02
 done
 END
@@ -61,6 +61,8 @@ func TestNames(t *testing.T) {
 		}
 		if err != nil {
 			s.logDiagnostics(t)
+			res, _ := s.Command(t.Context(), "logs", "neighbour", "--env", envTest)
+			t.Logf("log of the neighbour:\n%s%s", res.Stdout, res.Stderr)
 			t.Fatalf("%s: %v", name, err)
 		}
 		t.Logf("%s took %s", name, short(time.Since(began)))
