@@ -400,13 +400,16 @@ func (n *Node) openAgent(ctx context.Context) error {
 	n.runtime = rt
 	n.log.Info("container runtime", "name", rt.Name(), "because", why)
 	rules := &clusterip.Rules{Node: n.cfg.ID, Addr: n.cfg.Advertise, DNS: portDNS, Catalog: n.catalog, Known: n.ready.Await, Report: n.watchdogs.Down}
-	nameservers := n.nameservers(rules.Open() == nil)
+	works := rules.Open() == nil
+	if works {
+		n.drains.Rules = rules.Await
+	}
 	filter := &hostports.Filter{Node: n.cfg.ID, Store: n.store, Where: n.gossip.AddrOf, Fresh: n.core.Fresh, Report: n.watchdogs.Down}
 	n.agent, err = agent.Open(agent.Config{
 		Node: n.cfg.ID, Name: n.cfg.Name, Addr: n.cfg.Advertise, Dir: n.cfg.Dir("agent"),
 		Store: n.store, Proposer: n.proposer, Runtime: rt, Volumes: n.volumes, Fresh: n.ready.InContact, Sync: n.core.Linearize,
 		Secrets: n.trust.Secrets.Fetch, SecretDir: secretDir(n.cfg.Run),
-		Drained: n.drains.Wait, EndIdle: network.EndIdle, Filtered: filter.Await, Registry: ref.Loopback, Nameservers: nameservers, Log: n.log,
+		Drained: n.drains.Wait, EndIdle: network.EndIdle, Filtered: filter.Await, Registry: ref.Loopback, Nameservers: n.nameservers(works), Log: n.log,
 	})
 	if err != nil {
 		return err

@@ -9,8 +9,10 @@ import (
 	"net/http"
 	"net/url"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"appliance/discovery"
 	"appliance/lb"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
@@ -22,17 +24,21 @@ import (
 const PathDrain = "/rpc/ingress/drain"
 
 const (
-	// withdrawTimeout is how long a node may take until its proxy sends a stopping task no
-	// new requests. One that has just started, or has no contact with the masters, is not
-	// waited for longer.
-	withdrawTimeout = 2 * time.Second
-	// answerTimeout is how long a node may take to say so.
-	answerTimeout = withdrawTimeout + 500*time.Millisecond
+	// withdrawTimeout is how long a node may take until it sends a stopping task no new
+	// requests. It needs up to 6 s to leave a master that has stalled.
+	withdrawTimeout = 10 * time.Second
+	// lateTimeout replaces withdrawTimeout on a node that has exceeded it, until that is in
+	// time again: it may have no contact with the masters for hours.
+	lateTimeout = 2 * time.Second
+	// answerTimeout is how long a node may take to begin its answer.
+	answerTimeout = 2500 * time.Millisecond
+	// askAllBelow is the number of nodes from which only those with ingress are asked.
+	askAllBelow = 64
 	// retryEvery is the pause after a node could not be reached.
 	retryEvery = 100 * time.Millisecond
 )
 
-// Drains knows when the proxies have finished with a task that is to stop.
+// Drains knows when the nodes have finished with a task that is to stop.
 type Drains struct {
 	Store   *state.Store
 	Routes  *Routes
@@ -42,10 +48,14 @@ type Drains struct {
 	Self    string
 	Alive   func(node string) bool
 	Log     *slog.Logger
+	// Rules waits until the kernel's rules for cluster IPs are those of a table; nil: this node has none.
+	Rules func(context.Context, *discovery.Table) error
+
+	late atomic.Bool // see lateTimeout
 }
 
-// Wait returns when no proxy of the cluster has a request or a connection in progress
-// on a stopping task, or when ctx ends.
+// Wait returns when no node leads new connections to a stopping task, and no proxy has a
+// request or a connection in progress on it, or when ctx ends.
 func (d *Drains) Wait(ctx context.Context, task string) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -56,8 +66,10 @@ func (d *Drains) Wait(ctx context.Context, task string) {
 			drained()
 		}
 	})
-	for n := range state.Nodes.All(d.Store.Snapshot()) {
-		if n.ID == d.Self || !d.serves(n) {
+	snap := d.Store.Snapshot()
+	small := state.Nodes.Count(snap) < askAllBelow
+	for n := range state.Nodes.All(snap) {
+		if n.ID == d.Self || !d.serves(n) && !(small && n.RunsApps() && d.up(n)) {
 			continue
 		}
 		wg.Go(func() {
@@ -69,12 +81,12 @@ func (d *Drains) Wait(ctx context.Context, task string) {
 }
 
 // serves reports whether visitors may reach a node's proxy.
-func (d *Drains) serves(n *model.Node) bool {
-	return n.Ingress && n.Status == model.NodeReady && d.Alive(n.ID)
-}
+func (d *Drains) serves(n *model.Node) bool { return n.Ingress && d.up(n) }
 
-// ask waits for one node. The head of its response says that its proxy sends no new
-// requests, the end of the body that none is in progress.
+func (d *Drains) up(n *model.Node) bool { return n.Status == model.NodeReady && d.Alive(n.ID) }
+
+// ask waits for one node. The head of its response says that it runs, the end of the
+// body that it sends no new requests and has none in progress.
 func (d *Drains) ask(ctx context.Context, n *model.Node, task string) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -104,12 +116,9 @@ func (d *Drains) ask(ctx context.Context, n *model.Node, task string) error {
 // ServeHTTP answers ask.
 func (d *Drains) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	task := r.URL.Query().Get("task")
+	_ = http.NewResponseController(w).Flush() // if nobody waits for it, the context ends
 	err := d.withdrawn(r.Context(), task)
 	drained := d.Earlier.withdraw(r.Context(), task)
-	if err == nil {
-		w.WriteHeader(http.StatusOK)
-		err = http.NewResponseController(w).Flush()
-	}
 	if err == nil {
 		err = d.Proxy.Drained(r.Context(), task)
 	}
@@ -118,14 +127,34 @@ func (d *Drains) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// withdrawn returns when this node's proxy sends a stopping task no new requests.
+// withdrawn returns when neither this node's proxy nor its kernel sends a stopping task new requests.
 func (d *Drains) withdrawn(ctx context.Context, task string) error {
-	ctx, cancel := context.WithTimeout(ctx, withdrawTimeout)
+	limit := withdrawTimeout
+	if d.late.Load() {
+		limit = lateTimeout
+	}
+	within, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+	err := d.stopping(within, task)
+	if err == nil {
+		err = d.Routes.Fresh(within)
+	}
+	late := err != nil
+	if err == nil && d.Rules != nil { // the proxy is waited for also if the kernel refuses rules
+		late = d.Rules(within, d.Routes.Catalog.Current()) != nil
+	}
+	if ctx.Err() == nil {
+		d.late.Store(late)
+	}
+	return err
+}
+
+// stopping returns when the state of this node says that a task is to stop.
+func (d *Drains) stopping(ctx context.Context, task string) error {
 	for {
 		snap := d.Store.Snapshot()
 		if t := state.Tasks.Get(snap, task); t == nil || t.Stop || !t.Live() {
-			return d.Routes.Fresh(ctx)
+			return nil
 		}
 		if err := snap.Wait(ctx, state.Tasks.Name); err != nil {
 			return err

@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/discovery"
@@ -16,6 +17,7 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 )
 
 // A task may stop, and a pause is complete, when the proxy of every node has finished with it. Nodes that cannot
@@ -123,3 +125,83 @@ func TestDrainsWaitForAllProxies(t *testing.T) {
 		t.Error("a node that does not answer delays a stop for ever")
 	}
 }
+
+// A node leads its apps' connections to an instance until its own state and its kernel know of the stop.
+func TestDrainsWaitForNodesThatAreBehind(t *testing.T) {
+	const s, never = time.Second, time.Hour
+	type stop struct{ known, inKernel, want time.Duration } // when the other node has it, and when the task may end
+	for name, tc := range map[string]struct {
+		ingress bool
+		nodes   int // more of them, which are down
+		stops   []stop
+	}{
+		"its master has stalled":       {ingress: true, stops: []stop{{6 * s, 6 * s, 6 * s}}},
+		"its kernel is slow":           {ingress: true, stops: []stop{{0, 3 * s, 3 * s}}},
+		"its kernel refuses the rules": {ingress: true, stops: []stop{{0, never, withdrawTimeout}, {0, never, lateTimeout}}},
+		"it is cut off, and returns": {ingress: true,
+			stops: []stop{{never, never, withdrawTimeout}, {never, never, lateTimeout}, {0, 0, 0}, {6 * s, 6 * s, 6 * s}}},
+		"it has no ingress":                     {stops: []stop{{6 * s, 6 * s, 6 * s}}},
+		"it has no ingress, in a large cluster": {nodes: askAllBelow, stops: []stop{{never, never, 0}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				open := func(self string) (*commandtest.Cluster, *Drains) {
+					c := commandtest.New()
+					c.Node("here", "192.0.2.1", model.RoleAgent)
+					c.Node("there", "192.0.2.2", model.RoleAgent)
+					c.Must(&command.SetNode{Node: "id-there", Ingress: &tc.ingress})
+					for i := range tc.nodes {
+						c.Node(fmt.Sprint("n", i), fmt.Sprint("198.51.100.", i), model.RoleAgent)
+						c.Status(fmt.Sprint("n", i), model.NodeDown)
+					}
+					c.Deploy(web("/test/web"))
+					quiet := slog.New(slog.DiscardHandler)
+					routes := &Routes{Store: c.Store, Catalog: discovery.Watch(t.Context(), c.Store, nil), Proxy: lb.New(lb.Config{Log: quiet}), Log: quiet}
+					go func() { _ = routes.Run(t.Context(), nil) }()
+					return c, &Drains{Store: c.Store, Routes: routes, Proxy: routes.Proxy, Self: self, Log: quiet, Alive: func(string) bool { return true }}
+				}
+				ours, here := open("id-here")
+				theirs, there := open("id-there")
+				here.Client = pipedTo(t, there)
+				for i, stop := range tc.stops {
+					task, began := fmt.Sprint("t", i), time.Now()
+					ours.Task(task, "/test/web", "here", 31000+i)
+					theirs.Task(task, "/test/web", "here", 31000+i)
+					ours.Stop(task)
+					defer time.AfterFunc(stop.known, func() { theirs.Stop(task) }).Stop()
+					there.Rules = func(ctx context.Context, _ *discovery.Table) error {
+						return sleep.For(ctx, time.Until(began.Add(stop.inKernel)))
+					}
+					here.Wait(t.Context(), task)
+					if took := time.Since(began); took < stop.want || took > stop.want+s/2 {
+						t.Errorf("stop %d took %s, want %s", i, took, stop.want)
+					}
+				}
+			})
+		})
+	}
+}
+
+// pipedTo returns a client whose requests go to h through memory. Unlike throughMemory it streams.
+func pipedTo(t *testing.T, h http.Handler) *http.Client {
+	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialTLSContext: func(context.Context, string, string) (net.Conn, error) {
+		near, far := net.Pipe()
+		srv := &http.Server{Handler: h}
+		t.Cleanup(func() { srv.Close() })
+		_ = srv.Serve(&oneConn{far}) // returns when it has accepted the connection
+		return near, nil
+	}}}
+}
+
+// oneConn is a listener that has one connection.
+type oneConn struct{ conn net.Conn }
+
+func (l *oneConn) Accept() (c net.Conn, err error) {
+	if c, l.conn = l.conn, nil; c == nil {
+		return nil, net.ErrClosed
+	}
+	return c, nil
+}
+
+func (*oneConn) Close() error   { return nil }
+func (*oneConn) Addr() net.Addr { return &net.TCPAddr{} }
