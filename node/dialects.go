@@ -16,6 +16,7 @@ import (
 	"appliance/discovery/consul"
 	"appliance/node/access"
 	"appliance/node/api"
+	"appliance/node/core"
 	"appliance/node/readiness"
 	"appliance/node/replay"
 	"appliance/raft/command"
@@ -44,7 +45,7 @@ type dialects struct {
 }
 
 func (n *Node) makeDialects(admission command.Proposer) dialects {
-	runner := check.New(check.Config{Store: n.store, Proposer: n.proposer, Node: n.cfg.Name, Log: n.log})
+	runner := check.New(check.Config{Store: n.store, Proposer: core.Applied{Next: n.proposer, Store: n.store}, Node: n.cfg.Name, Log: n.log})
 	n.part("checks", runner.Run)
 	d := dialects{
 		consul: consul.New(consul.Config{

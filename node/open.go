@@ -441,7 +441,7 @@ func (n *Node) openAPI(context.Context) error {
 	n.shell = &shell.Server{Node: n.cfg.ID, Master: n.voter != nil, Store: n.store, Client: n.dialer.BulkClient(), Run: n.exec, Runtime: n.runtime}
 	n.rpc.Handle("POST "+shell.PathExec, wire.MastersOnly(n.shell))
 	admission := &api.Admission{Next: core.Applied{Next: n.proposer, Store: n.store}, Store: n.store, Admit: sched.Admit, Fetch: n.fetcher.Fetch,
-		Images: images.Configs{Index: images.Index{Store: n.store}, Blobs: n.blobs}}
+		Sync: n.apiCluster().Sync, Images: images.Configs{Index: images.Index{Store: n.store}, Blobs: n.blobs}}
 	n.api = &api.Server{Store: n.store, Proposer: admission, Cluster: n.apiCluster(), Secrets: n.trust.Secrets, Registries: n.logins,
 		AccessLog: n.accessLogs.Read, Paused: n.drains.Paused, Metrics: n.writeMetrics, Authorize: n.access.API, CheckVIP: func(address string) error { return virtualip.Check(n.cfg, address) },
 		Volumes: n.volumes, Blobs: n.blobs, Answers: n.ping, Version: n.version, Upgrade: upgrader{n.levels, n.comparer}, Term: n.term, Log: n.log}

@@ -168,10 +168,7 @@ func (s *Server) kvDelete(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	if op.Verb == "delete-cas" && op.Index == 0 {
-		if s.partly() {
-			return s.kvWrite(w, r, command.KVOp{Verb: "check-not-exists", Key: key})
-		}
-		return s.respond(w, r, state.KVs.Get(s.cfg.Store.Snapshot(), key) == nil)
+		op = command.KVOp{Verb: "check-not-exists", Key: key}
 	}
 	return s.kvWrite(w, r, op)
 }

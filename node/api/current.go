@@ -52,7 +52,7 @@ func (s *Server) having(ctx context.Context, what, list string, has func(*state.
 	case confirmed:
 		return nil, model.Errorf(model.CodeNotFound, "there is no %s", what).Try("list them with: %s", list)
 	}
-	return nil, model.Errorf(model.CodeUnavailable, "this node does not know %s", what).Because("its state may not be current: no leader has confirmed it").
+	return nil, model.Errorf(model.CodeUnavailable, "this node does not know %s", what).Because("its state may not be current: it is behind, or there is no leader").
 		Try("try again, or on another node; list them with: %s", list)
 }
 

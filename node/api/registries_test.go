@@ -11,10 +11,35 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/model"
 	"appliance/raft/state"
+	"appliance/registry"
 	"appliance/registry/mirror"
 	"appliance/registry/ref"
 	"appliance/sched"
 )
+
+// stored has only the images that are in the state, each with a health check.
+type stored struct{ *fixture }
+
+func (s stored) Config(ctx context.Context, repo, digest string) (api.ImageConfig, error) {
+	if state.Manifests.Get(s.Store.Snapshot(), repo+"@"+digest) == nil {
+		return api.ImageConfig{}, registry.ErrManifestUnknown
+	}
+	return images(s).Config(ctx, "checked", digest)
+}
+
+// A master fetches the image, and the node that deploys it learns of that a moment later.
+func TestImageThatWasJustFetchedKeepsItsCheck(t *testing.T) {
+	h := newFixture(t)
+	h.server.Proposer = &api.Admission{Next: h.Cluster, Store: h.Store, Admit: sched.Admit, Images: stored{h}, Sync: cluster{h}.Sync,
+		Fetch: func(_ context.Context, image ref.Reference) (ref.Digest, error) {
+			h.late = []command.Command{&command.PutManifest{Manifest: model.Manifest{Repo: image.Local(), Digest: digest}}}
+			return digest, nil
+		}}
+	h.call(t, "POST", "/deploy", `{"app": "db", "env": "test", "image": "example.org/db:1"}`, nil)
+	if rel := state.Releases.Get(h.Store.Snapshot(), model.ReleaseKey("/test/db", 1)); rel == nil || len(rel.Spec.Checks) != 1 {
+		t.Errorf("%+v", rel)
+	}
+}
 
 // An image that the cluster's registry does not have comes from another one,
 // once. A missing tag of an own image never does.
@@ -24,7 +49,7 @@ func TestImagesOfOtherRegistries(t *testing.T) {
 	other := strings.Replace(digest, "0", "f", 1)
 	var fetched []string
 	pending := true
-	h.server.Proposer = &api.Admission{Next: h.Cluster, Store: h.Store, Admit: sched.Admit, Images: images{h},
+	h.server.Proposer = &api.Admission{Next: h.Cluster, Store: h.Store, Admit: sched.Admit, Images: images{h}, Sync: cluster{h}.Sync,
 		Fetch: func(_ context.Context, image ref.Reference) (ref.Digest, error) {
 			fetched = append(fetched, image.String())
 			if pending {

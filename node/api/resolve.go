@@ -59,6 +59,7 @@ type Admission struct {
 	// Fetch copies an image of another registry into the cluster's and returns
 	// its digest, or an error with model.CodePending.
 	Fetch  func(context.Context, ref.Reference) (ref.Digest, error)
+	Sync   func(context.Context) error // see Cluster
 	Images Images
 }
 
@@ -198,7 +199,11 @@ func (a *Admission) Digest(ctx context.Context, snap *state.Snapshot, name strin
 		return "", model.Errorf(model.CodeNotFound, "there is no image %s in the cluster's registry", local).Because("%s", why).
 			Try("push it first: appliance build, or docker push %s/%s; for a public image give its full name, as in docker.io/library/nginx", ref.Loopback, local)
 	}
-	return a.Fetch(ctx, image)
+	digest, err := a.Fetch(ctx, image)
+	if err != nil {
+		return "", err
+	}
+	return digest, a.Sync(ctx) // a master has stored it; without it the image would seem to have no check and no ports
 }
 
 // fetchImage copies an image into the cluster's registry, for builds that are based on it.

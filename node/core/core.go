@@ -207,7 +207,7 @@ func (p Compact) Propose(ctx context.Context, c command.Command) (command.Result
 	return p.commit(ctx, c, raw)
 }
 
-// Applied is a Proposer for requests whose answer is made from the local state. It returns when that has the change,
+// Applied is a Proposer for callers that go on with the local state. It returns when that has the change,
 // which the other proposers await for only a second. After applyTime it returns all the same: the change was made.
 type Applied struct {
 	Next  command.Proposer
@@ -220,10 +220,14 @@ const applyTime = 10 * time.Second
 // Propose implements command.Proposer.
 func (p Applied) Propose(ctx context.Context, c command.Command) (command.Result, error) {
 	res, err := p.Next.Propose(ctx, c)
-	if err == nil {
-		ctx, cancel := context.WithTimeout(ctx, applyTime)
-		defer cancel()
-		_ = p.Store.WaitIndex(ctx, res.Index)
+	switch c.(type) {
+	case *command.DeleteApp, *command.StageRestore: // one request has many of them, and reads none back
+	default:
+		if err == nil {
+			ctx, cancel := context.WithTimeout(ctx, applyTime)
+			defer cancel()
+			_ = p.Store.WaitIndex(ctx, res.Index)
+		}
 	}
 	return res, err
 }

@@ -27,9 +27,10 @@ const (
 	// withdrawTimeout is how long a node may take until it sends a stopping task no new
 	// requests. It needs up to 6 s to leave a master that has stalled.
 	withdrawTimeout = 10 * time.Second
-	// lateTimeout replaces withdrawTimeout on a node that has exceeded it, until that is in
-	// time again: it may have no contact with the masters for hours.
+	// lateTimeout replaces withdrawTimeout for lateFor after a node was waited for in vain:
+	// it may have no contact with the masters for hours.
 	lateTimeout = 2 * time.Second
+	lateFor     = time.Minute
 	// answerTimeout is how long a node may take to begin its answer.
 	answerTimeout = 2500 * time.Millisecond
 	// askAllBelow is the number of nodes from which only those with ingress are asked.
@@ -51,7 +52,7 @@ type Drains struct {
 	// Rules waits until the kernel's rules for cluster IPs are those of a table; nil: this node has none.
 	Rules func(context.Context, *discovery.Table) error
 
-	late atomic.Bool // see lateTimeout
+	late atomic.Pointer[time.Time] // when this node was last waited for in vain
 }
 
 // Wait returns when no node leads new connections to a stopping task, and no proxy has a
@@ -129,8 +130,8 @@ func (d *Drains) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // withdrawn returns when neither this node's proxy nor its kernel sends a stopping task new requests.
 func (d *Drains) withdrawn(ctx context.Context, task string) error {
-	limit := withdrawTimeout
-	if d.late.Load() {
+	began, limit := time.Now(), withdrawTimeout
+	if at := d.late.Load(); at != nil && began.Sub(*at) < lateFor {
 		limit = lateTimeout
 	}
 	within, cancel := context.WithTimeout(ctx, limit)
@@ -143,8 +144,8 @@ func (d *Drains) withdrawn(ctx context.Context, task string) error {
 	if err == nil && d.Rules != nil { // the proxy is waited for also if the kernel refuses rules
 		late = d.Rules(within, d.Routes.Catalog.Current()) != nil
 	}
-	if ctx.Err() == nil {
-		d.late.Store(late)
+	if now := time.Now(); late && now.Sub(began) >= lateTimeout { // also if the app's limit has ended the wait
+		d.late.Store(&now)
 	}
 	return err
 }

@@ -1,6 +1,7 @@
 package ingress
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -129,19 +130,20 @@ func TestDrainsWaitForAllProxies(t *testing.T) {
 // A node leads its apps' connections to an instance until its own state and its kernel know of the stop.
 func TestDrainsWaitForNodesThatAreBehind(t *testing.T) {
 	const s, never = time.Second, time.Hour
-	type stop struct{ known, inKernel, want time.Duration } // when the other node has it, and when the task may end
+	type stop struct{ after, limit, known, inKernel, want time.Duration } // want is when the task may end
+	stalled, cutOff := stop{known: 6 * s, inKernel: 6 * s, want: 6 * s}, stop{known: never, want: withdrawTimeout}
 	for name, tc := range map[string]struct {
 		ingress bool
 		nodes   int // more of them, which are down
 		stops   []stop
 	}{
-		"its master has stalled":       {ingress: true, stops: []stop{{6 * s, 6 * s, 6 * s}}},
-		"its kernel is slow":           {ingress: true, stops: []stop{{0, 3 * s, 3 * s}}},
-		"its kernel refuses the rules": {ingress: true, stops: []stop{{0, never, withdrawTimeout}, {0, never, lateTimeout}}},
-		"it is cut off, and returns": {ingress: true,
-			stops: []stop{{never, never, withdrawTimeout}, {never, never, lateTimeout}, {0, 0, 0}, {6 * s, 6 * s, 6 * s}}},
-		"it has no ingress":                     {stops: []stop{{6 * s, 6 * s, 6 * s}}},
-		"it has no ingress, in a large cluster": {nodes: askAllBelow, stops: []stop{{never, never, 0}}},
+		"its master has stalled":                {ingress: true, stops: []stop{stalled, stalled}},
+		"its kernel is slow":                    {ingress: true, stops: []stop{{inKernel: 3 * s, want: 3 * s}}},
+		"its kernel refuses the rules":          {ingress: true, stops: []stop{{inKernel: never, want: withdrawTimeout}, {inKernel: never, want: lateTimeout}}},
+		"it is cut off, and returns":            {ingress: true, stops: []stop{cutOff, {known: never, want: lateTimeout}, {after: lateFor}, stalled}},
+		"it is cut off, and the limit is short": {ingress: true, stops: []stop{{limit: 5 * s, known: never, want: 5 * s}, {after: s, limit: 5 * s, known: never, want: lateTimeout}}},
+		"it has no ingress":                     {stops: []stop{stalled}},
+		"it has no ingress, in a large cluster": {nodes: askAllBelow, stops: []stop{{known: never}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -164,6 +166,7 @@ func TestDrainsWaitForNodesThatAreBehind(t *testing.T) {
 				theirs, there := open("id-there")
 				here.Client = pipedTo(t, there)
 				for i, stop := range tc.stops {
+					time.Sleep(stop.after)
 					task, began := fmt.Sprint("t", i), time.Now()
 					ours.Task(task, "/test/web", "here", 31000+i)
 					theirs.Task(task, "/test/web", "here", 31000+i)
@@ -172,7 +175,9 @@ func TestDrainsWaitForNodesThatAreBehind(t *testing.T) {
 					there.Rules = func(ctx context.Context, _ *discovery.Table) error {
 						return sleep.For(ctx, time.Until(began.Add(stop.inKernel)))
 					}
-					here.Wait(t.Context(), task)
+					ctx, cancel := context.WithTimeout(t.Context(), cmp.Or(stop.limit, model.DefaultDrain))
+					here.Wait(ctx, task)
+					cancel()
 					if took := time.Since(began); took < stop.want || took > stop.want+s/2 {
 						t.Errorf("stop %d took %s, want %s", i, took, stop.want)
 					}

@@ -1,7 +1,6 @@
 package readiness
 
 import (
-	"context"
 	"encoding/json"
 	"net/http"
 	"strings"
@@ -69,9 +68,7 @@ func (g *Gate) Linearizable(h http.Handler) http.Handler {
 		switch {
 		case !strings.HasPrefix(r.URL.Path, "/v2/"):
 		case !reads:
-			ctx, cancel := context.WithTimeout(r.Context(), changeWait)
-			defer cancel()
-			if err := g.Core.Linearize(ctx); err != nil {
+			if err := g.linearize(r.Context(), changeWait); err != nil {
 				Refuse(w, r, core.Unavailable(err))
 				return
 			}

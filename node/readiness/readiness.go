@@ -51,6 +51,7 @@ type Gate struct {
 	started time.Time
 	ready   chan struct{}
 	led     atomic.Pointer[time.Time] // when there was last a leader
+	behind  atomic.Bool               // the last read has not got the state that a leader had named
 }
 
 // New returns a closed gate.

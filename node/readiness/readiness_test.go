@@ -14,6 +14,7 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 )
 
 // stray is a log that nobody leads, or somebody, and that confirms reads after
@@ -100,6 +101,43 @@ func TestLastLeaderIsRemembered(t *testing.T) {
 		g.NoteLeader(now.Add(time.Minute))
 		if at, _ := g.Confirm(t.Context()); !at.Equal(now) {
 			t.Errorf("without a leader as of %s, want %s", at, now)
+		}
+	})
+}
+
+// lagging is a log with a leader, whose entries this node applies late.
+type lagging struct {
+	stray
+	by time.Duration
+}
+
+func (l *lagging) Linearize(ctx context.Context) error {
+	if sleep.For(ctx, l.by) != nil {
+		return raft.ErrBehind
+	}
+	return nil
+}
+
+// A pull would get the previous image of a tag that was just pushed.
+func TestReadsWaitForANodeThatHasJustFallenBehind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := commandtest.New(), &lagging{stray: stray{led: "m2"}}
+		g := New(Config{Core: log, Store: c.Store, Master: true})
+		for i, read := range []struct {
+			lag, took time.Duration
+			confirmed bool
+		}{
+			{4 * time.Second, ReadWait + 4*time.Second, true},
+			{time.Hour, ReadWait + behindWait, false},
+			{time.Hour, ReadWait, false},
+			{time.Second, time.Second, true},
+			{4 * time.Second, ReadWait + 4*time.Second, true},
+		} {
+			log.by = read.lag
+			began := time.Now()
+			if _, confirmed := g.Confirm(t.Context()); confirmed != read.confirmed || time.Since(began) != read.took {
+				t.Errorf("read %d: confirmed %v after %s", i, confirmed, time.Since(began))
+			}
 		}
 	})
 }

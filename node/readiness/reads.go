@@ -2,7 +2,10 @@ package readiness
 
 import (
 	"context"
+	"errors"
 	"time"
+
+	"appliance/raft"
 )
 
 const (
@@ -12,6 +15,9 @@ const (
 	// leastReadWait is how long a read waits in any case: there may be a leader that this
 	// node does not know of yet. A confirmation takes milliseconds.
 	leastReadWait = 200 * time.Millisecond
+	// behindWait is how much longer a read waits if there is a leader, but this node lacks
+	// its last entries. An agent needs up to 6 s to leave a master that has stalled.
+	behindWait = 5 * time.Second
 	// changeWait is how long a change waits for the state that it is based on.
 	changeWait = 10 * time.Second
 )
@@ -23,12 +29,23 @@ func (g *Gate) Confirm(ctx context.Context) (led time.Time, confirmed bool) {
 	if g.Leader() == "" {
 		wait = max(leastReadWait, ReadWait-time.Since(*g.led.Load()))
 	}
-	within, cancel := context.WithTimeout(ctx, wait)
-	defer cancel()
-	if g.Core.Linearize(within) == nil {
+	err := g.linearize(ctx, wait)
+	if errors.Is(err, raft.ErrBehind) && !g.behind.Load() { // one that stays behind must not delay every read
+		err = g.linearize(ctx, behindWait)
+	}
+	if ctx.Err() == nil {
+		g.behind.Store(errors.Is(err, raft.ErrBehind))
+	}
+	if err == nil {
 		return time.Time{}, true
 	}
 	return *g.led.Load(), false
+}
+
+func (g *Gate) linearize(ctx context.Context, wait time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	return g.Core.Linearize(ctx)
 }
 
 // NoteLeader records the time if there is a leader. It must be called about once a

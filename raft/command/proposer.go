@@ -3,8 +3,9 @@ package command
 import "context"
 
 // Proposer proposes commands to the leader; every node has one. Propose returns
-// after the command is committed and applied here. Its error is one of the log;
-// a refusal is in Result.Err.
+// after the command is committed and applied here, unless this node is more than
+// a second behind: who reads the change must wait for Result.Index. Its error is
+// one of the log; a refusal is in Result.Err.
 type Proposer interface {
 	Propose(ctx context.Context, c Command) (Result, error)
 }
