@@ -61,7 +61,7 @@ func Refuse(w http.ResponseWriter, r *http.Request, err error) {
 // Linearizable makes the requests of Marathon's API linearizable. While there is no leader,
 // reads are answered from the local state and marked as stale; so are, without a mark,
 // those with ?stale. A change is refused unless the state is current, because it is made
-// from the app's last release, and would undo what this node does not know.
+// from the app's last release, which this node may not have yet.
 func (g *Gate) Linearizable(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		reads := r.Method == http.MethodGet || r.Method == http.MethodHead

@@ -207,14 +207,23 @@ func (c *call) toCommand(ch *change) (command.Command, string) {
 }
 
 // commit commits one change and returns the id of the deployment. It supersedes a running
-// deployment only with force.
+// deployment only with force. It is refused if somebody else has changed the app meanwhile,
+// but repeated if that was the scheduler, which ends deployments and counts failures.
 func (c *call) commit(ch *change, force bool) (string, error) {
-	if ch.app != nil && ch.app.Deployment != "" && !force {
-		return "", locked(ch.app.Deployment)
+	const attempts = 3
+	for attempt := 1; ; attempt++ {
+		if ch.app != nil && ch.app.Deployment != "" && !force {
+			return "", locked(ch.app.Deployment)
+		}
+		cmd, id := c.toCommand(ch)
+		_, err := c.propose(cmd)
+		was, now := ch.app, state.Apps.Get(c.Store.Snapshot(), ch.spec.ID)
+		if model.CodeOf(err) != model.CodeConflict || attempt == attempts || was == nil || now == nil || now.ModifyIndex == was.ModifyIndex ||
+			now.CreateIndex != was.CreateIndex || now.Release != was.Release || now.Instances != was.Instances {
+			return id, err
+		}
+		ch.app = now
 	}
-	cmd, id := c.toCommand(ch)
-	_, err := c.propose(cmd)
-	return id, err
 }
 
 // commitAll commits several changes in one log entry, and replies with the first

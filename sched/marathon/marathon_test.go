@@ -738,3 +738,35 @@ func TestNodeThatIsBehindDoesNotCallANewAppDeleted(t *testing.T) {
 		t.Error(out["_raw"])
 	}
 }
+
+// overtaken commits another command before the first one that it gets.
+type overtaken struct {
+	raftcommand.Proposer
+	by raftcommand.Command
+}
+
+func (o *overtaken) Propose(ctx context.Context, c raftcommand.Command) (raftcommand.Result, error) {
+	if first := o.by; first != nil {
+		o.by = nil
+		if res, err := raftcommand.Do(ctx, o.Proposer, first); err != nil {
+			return res, err
+		}
+	}
+	return o.Proposer.Propose(ctx, c)
+}
+
+func TestOnlyChangesOfUsersConflict(t *testing.T) {
+	for want, by := range map[int]func(*model.App) raftcommand.Command{
+		http.StatusOK: func(a *model.App) raftcommand.Command {
+			return &raftcommand.EndDeployment{ID: a.Deployment, State: model.DeploymentSucceeded}
+		},
+		http.StatusConflict: func(a *model.App) raftcommand.Command {
+			return &raftcommand.ScaleApp{App: a.ID, Instances: 5, Deployment: model.Deployment{ID: "other"}}
+		},
+	} {
+		r := newRig(t, false)
+		r.want(http.StatusCreated, "POST", "/v2/apps", notejam)
+		r.server.Proposer = &overtaken{r.Cluster, by(state.Apps.Get(r.Store.Snapshot(), "/test/notejam"))}
+		r.want(want, "PUT", "/v2/apps/test/notejam?force=true", `{"env": {"A": "c"}}`)
+	}
+}
