@@ -180,7 +180,7 @@ func TestFullMaster(t *testing.T) {
 	c.volume("old")
 }
 
-// TestMasterThatIsBehind sends changes to a master whose disk is slow. The others commit them seconds before it applies them.
+// TestMasterThatIsBehind sends changes to a master whose disk stalls. The others commit them seconds before it applies them.
 func TestMasterThatIsBehind(t *testing.T) {
 	t.Parallel()
 	c := newCareWithFaultyDisks(t)
@@ -195,14 +195,23 @@ func TestMasterThatIsBehind(t *testing.T) {
 	marathon := func(machine, method, path, body string) []string {
 		return on(machine, "curl", "-sS", "-X", method, "-H", "Content-Type: application/json", "-d", body, "localhost:8080/v2/apps"+path)
 	}
-	c.must("chaos", "slowdisk", slow, "--delay", "1200ms", "--for", "5m", "--dir", c.o.Dir)
+	stall := func() { // for each step anew: a disk that stays slow adds up to more than a request waits
+		c.eventually(func(ctx context.Context) error { // refused until all three vote
+			_, err := c.run(ctx, "chaos", "hungdisk", slow, "--for", "2s", "--dir", c.o.Dir)
+			return err
+		})
+	}
+	stall()
 	c.says("203.0.113.0/24", on(slow, "appliance", "ports", "set", "--trust-proxies", "203.0.113.0/24")...)
+	stall()
 	c.says(`"deployments"`, marathon(slow, "POST", "", `{"id": "web", "instances": 0, "container": {"docker": {"image": "web"}}}`)...)
+	stall()
 	c.says("deploymentId", marathon(leader, "PUT", "/web?force=true", `{"env": {"FIRST": "1"}}`)...)
 	c.says("deploymentId", marathon(slow, "PUT", "/web?force=true", `{"labels": {"SECOND": "2"}}`)...)
 	for _, change := range []string{"FIRST", "SECOND"} {
 		c.says(change, marathon(leader, "GET", "/web", "")...)
 	}
+	stall()
 	c.says("sha256:", on(slow, "appliance", "restart", "web", "--detach", "--json")...)
 }
 
@@ -220,7 +229,7 @@ func newCare(t *testing.T, machines ...string) care {
 	return c
 }
 
-// newCareWithFaultyDisks returns three masters whose disks chaos can make full or slow.
+// newCareWithFaultyDisks returns three masters whose disks chaos can fill or stall.
 func newCareWithFaultyDisks(t *testing.T) care {
 	t.Helper()
 	needs.Root(t)
