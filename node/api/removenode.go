@@ -168,7 +168,8 @@ func (s *Server) awaitVoteEnded(ctx context.Context) error {
 		if sleep.For(wait, askEvery) == nil {
 			continue
 		}
-		if there, rest, _ := s.majorityWithout(self, s.askMasters(context.WithoutCancel(ctx), false)); there <= (rest+1)/2 {
+		answers := s.askMasters(context.WithoutCancel(ctx), false) // the waits may have used up ctx
+		if there, rest, _ := s.majorityWithout(self, answers); there <= (rest+1)/2 {
 			return voteNeeded(model.CodeConflict).Because("it may have left, but still votes: no other master has been able to take over")
 		}
 		break

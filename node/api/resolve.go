@@ -59,7 +59,7 @@ type Admission struct {
 	// Fetch copies an image of another registry into the cluster's and returns
 	// its digest, or an error with model.CodePending.
 	Fetch  func(context.Context, ref.Reference) (ref.Digest, error)
-	Sync   func(context.Context) error // see Cluster
+	Sync   func(context.Context) error // waits until Store has all acknowledged changes; needed with Fetch
 	Images Images
 }
 
@@ -203,7 +203,7 @@ func (a *Admission) Digest(ctx context.Context, snap *state.Snapshot, name strin
 	if err != nil {
 		return "", err
 	}
-	return digest, a.Sync(ctx) // a master has stored it; without it the image would seem to have no check and no ports
+	return digest, a.Sync(ctx) // until Store has the image, it seems to have no check and no ports
 }
 
 // fetchImage copies an image into the cluster's registry, for builds that are based on it.

@@ -73,13 +73,13 @@ func progress(snap *state.Snapshot, id string) *Progress {
 }
 
 // task returns the task that the path of r names.
-func (s *Server) task(r *http.Request) (t *model.Task, err error) {
+func (s *Server) task(r *http.Request) (*model.Task, error) {
 	id := r.PathValue("task")
-	_, err = s.having(r.Context(), "task "+id, "appliance ps --all", func(snap *state.Snapshot) bool {
-		t = state.Tasks.Get(snap, id)
-		return t != nil
-	})
-	return t, err
+	snap, err := s.having(r.Context(), "task "+id, "appliance ps --all", func(snap *state.Snapshot) bool { return state.Tasks.Get(snap, id) != nil })
+	if err != nil {
+		return nil, err
+	}
+	return state.Tasks.Get(snap, id), nil
 }
 
 // TailNone as the parameter tail skips all earlier output. 0, or no parameter,

@@ -208,7 +208,8 @@ func (p Compact) Propose(ctx context.Context, c command.Command) (command.Result
 }
 
 // Applied is a Proposer for callers that go on with the local state. It returns when that has the change,
-// which the other proposers await for only a second. After applyTime it returns all the same: the change was made.
+// which the other proposers await for only a second. After 10 s, or when ctx ends, it returns without an error all
+// the same: the change was made. It does not wait for DeleteApp and StageRestore.
 type Applied struct {
 	Next  command.Proposer
 	Store *state.Store

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/discovery/consul"
@@ -104,5 +105,26 @@ func TestUnknownOutcomeIsNotCalledUnchanged(t *testing.T) {
 	err := Unavailable(fmt.Errorf("%w: no confirmation in time (%w)", raft.ErrUnknownOutcome, raft.ErrNoLeader))
 	if said := err.Error(); !strings.Contains(said, "not known whether") || strings.Contains(said, "nothing was changed") {
 		t.Error(said)
+	}
+}
+
+func TestAppliedWaitsForTheLocalState(t *testing.T) {
+	put := &command.PutEnvironment{Environment: model.Environment{Name: "staging"}}
+	for _, tc := range []struct {
+		c         command.Command
+		lag, want time.Duration
+	}{
+		{put, 3 * time.Second, 3 * time.Second},
+		{put, time.Hour, applyTime},
+		{&command.DeleteApp{App: "/test/web"}, time.Hour, 0},
+		{&command.StageRestore{ID: "r"}, time.Hour, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			leader, here, began := commandtest.New(), commandtest.New(), time.Now()
+			defer time.AfterFunc(tc.lag, func() { here.Must(put) }).Stop()
+			if _, err := (Applied{Next: leader, Store: here.Store}).Propose(t.Context(), tc.c); err != nil || time.Since(began) != tc.want {
+				t.Errorf("%T, applied after %s: %v after %s", tc.c, tc.lag, err, time.Since(began))
+			}
+		})
 	}
 }

@@ -25,7 +25,7 @@ const PathDrain = "/rpc/ingress/drain"
 
 const (
 	// withdrawTimeout is how long a node may take until it sends a stopping task no new
-	// requests. It needs up to 6 s to leave a master that has stalled.
+	// requests. It needs about 5 s to leave a master that has stalled.
 	withdrawTimeout = 10 * time.Second
 	// lateTimeout replaces withdrawTimeout for lateFor after a node was waited for in vain:
 	// it may have no contact with the masters for hours.
@@ -33,7 +33,8 @@ const (
 	lateFor     = time.Minute
 	// answerTimeout is how long a node may take to begin its answer.
 	answerTimeout = 2500 * time.Millisecond
-	// askAllBelow is the number of nodes from which only those with ingress are asked.
+	// askAllBelow is the number of nodes from which only those with ingress are asked: each
+	// stop calls them all, and few of a large cluster use the app.
 	askAllBelow = 64
 	// retryEvery is the pause after a node could not be reached.
 	retryEvery = 100 * time.Millisecond
@@ -70,7 +71,7 @@ func (d *Drains) Wait(ctx context.Context, task string) {
 	snap := d.Store.Snapshot()
 	small := state.Nodes.Count(snap) < askAllBelow
 	for n := range state.Nodes.All(snap) {
-		if n.ID == d.Self || !d.serves(n) && !(small && n.RunsApps() && d.up(n)) {
+		if asked := n.Ingress || small && n.RunsApps(); !asked || n.ID == d.Self || !d.up(n) {
 			continue
 		}
 		wg.Go(func() {

@@ -16,7 +16,7 @@ const (
 	// node does not know of yet. A confirmation takes milliseconds.
 	leastReadWait = 200 * time.Millisecond
 	// behindWait is how much longer a read waits if there is a leader, but this node lacks
-	// its last entries. An agent needs up to 6 s to leave a master that has stalled.
+	// its last entries. An agent needs about 5 s to leave a master that has stalled.
 	behindWait = 5 * time.Second
 	// changeWait is how long a change waits for the state that it is based on.
 	changeWait = 10 * time.Second
