@@ -17,6 +17,7 @@ import (
 	"appliance/node/api"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
+	"appliance/raft/wire/wiretest"
 )
 
 // The context of a request also ends while its client still reads: when the node stops, or when the client closes only its own
@@ -70,28 +71,11 @@ func TestInterruptedChangesAreNotAcknowledged(t *testing.T) {
 	}
 }
 
-// pipes is a listener that works with synctest.
-type pipes struct {
-	net.Listener
-	conns chan net.Conn
-}
-
-func (p pipes) Close() error { close(p.conns); return nil }
-
-func (p pipes) Accept() (net.Conn, error) {
-	if c, ok := <-p.conns; ok {
-		return c, nil
-	}
-	return nil, net.ErrClosed
-}
-
 func TestStopWaitsForAnswersButNotForLong(t *testing.T) {
 	for _, needs := range []time.Duration{shutdownGrace / 2, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, stop := context.WithCancel(t.Context())
-			client, server := net.Pipe()
-			ln := pipes{conns: make(chan net.Conn, 1)}
-			ln.conns <- server
+			ln := wiretest.NewPipes()
 			srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				stop()
 				<-r.Context().Done()
@@ -101,7 +85,7 @@ func TestStopWaitsForAnswersButNotForLong(t *testing.T) {
 			var served sync.WaitGroup
 			defer served.Wait()
 			served.Go(func() { _ = serve(ctx, srv, ln) })
-			began := time.Now()
+			client, began := ln.Dial(), time.Now()
 			fmt.Fprint(client, "GET / HTTP/1.0\r\n\r\n")
 			answer, _ := io.ReadAll(client)
 			if took := time.Since(began); took != min(needs, shutdownGrace) || (len(answer) > 0) != (needs < shutdownGrace) {

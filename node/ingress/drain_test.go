@@ -19,6 +19,7 @@ import (
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
+	"appliance/raft/wire/wiretest"
 )
 
 // A task may stop, and a pause is complete, when the proxy of every node has finished with it. Nodes that cannot
@@ -189,24 +190,9 @@ func TestDrainsWaitForNodesThatAreBehind(t *testing.T) {
 
 // pipedTo returns a client whose requests go to h through memory. Unlike throughMemory it streams.
 func pipedTo(t *testing.T, h http.Handler) *http.Client {
-	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialTLSContext: func(context.Context, string, string) (net.Conn, error) {
-		near, far := net.Pipe()
-		srv := &http.Server{Handler: h}
-		t.Cleanup(func() { srv.Close() })
-		_ = srv.Serve(&oneConn{far}) // returns when it has accepted the connection
-		return near, nil
-	}}}
+	ln, srv := wiretest.NewPipes(), &http.Server{Handler: h}
+	go func() { _ = srv.Serve(ln) }()
+	t.Cleanup(func() { srv.Close() })
+	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true,
+		DialTLSContext: func(context.Context, string, string) (net.Conn, error) { return ln.Dial(), nil }}}
 }
-
-// oneConn is a listener that has one connection.
-type oneConn struct{ conn net.Conn }
-
-func (l *oneConn) Accept() (c net.Conn, err error) {
-	if c, l.conn = l.conn, nil; c == nil {
-		return nil, net.ErrClosed
-	}
-	return c, nil
-}
-
-func (*oneConn) Close() error   { return nil }
-func (*oneConn) Addr() net.Addr { return &net.TCPAddr{} }

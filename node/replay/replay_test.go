@@ -14,24 +14,8 @@ import (
 	"time"
 
 	"appliance/node/replay"
+	"appliance/raft/wire/wiretest"
 )
-
-// pipes is a listener for connections in memory: each write of the client is one read of the server. It is closed once.
-type pipes chan net.Conn
-
-func (p pipes) Accept() (net.Conn, error) {
-	if c, ok := <-p; ok {
-		return c, nil
-	}
-	return nil, net.ErrClosed
-}
-
-func (p pipes) Close() error {
-	close(p)
-	return nil
-}
-
-func (p pipes) Addr() net.Addr { return &net.TCPAddr{} }
 
 // echo answers with the request, so that one that is taken for another shows. It counts those that net/http's server has read.
 func echo(read *int) http.Handler {
@@ -57,13 +41,13 @@ func echo(read *int) http.Handler {
 
 type exchange struct {
 	server  *http.Server
-	pipes   pipes
+	pipes   *wiretest.Pipes
 	stopped chan error
 	read    int
 }
 
 func newExchange(known bool) *exchange {
-	e := &exchange{pipes: make(pipes), stopped: make(chan error, 1)}
+	e := &exchange{pipes: wiretest.NewPipes(), stopped: make(chan error, 1)}
 	e.server = &http.Server{Handler: echo(&e.read), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute}
 	ln := net.Listener(e.pipes)
 	if known {
@@ -76,8 +60,7 @@ func newExchange(known bool) *exchange {
 // say sends pieces on one connection and returns the responses.
 func (e *exchange) say(t *testing.T, pieces ...string) string {
 	t.Helper()
-	client, server := net.Pipe()
-	e.pipes <- server
+	client := e.pipes.Dial()
 	var raw bytes.Buffer
 	done := make(chan struct{})
 	go func() {
@@ -141,9 +124,8 @@ func TestStopWithRepeatedRequest(t *testing.T) {
 	for _, reads := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			e := newExchange(true)
-			client, server := net.Pipe()
+			client := e.pipes.Dial()
 			defer client.Close()
-			e.pipes <- server
 			in := bufio.NewReader(client)
 			const slow = "GET /slow HTTP/1.1\r\nHost: x\r\n\r\n"
 			for range 2 {

@@ -1,4 +1,4 @@
-// Package wiretest creates node identities for tests that need real TLS.
+// Package wiretest has node identities for tests that need real TLS, and listeners.
 package wiretest
 
 import (
@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -63,6 +64,47 @@ func Listen(t testing.TB) net.Listener {
 	}
 	return ln
 }
+
+// Pipes is a listener for connections in memory, which work with testing/synctest: each write of a client is one read
+// of the server. It is safe for concurrent use.
+type Pipes struct {
+	conns  chan net.Conn
+	closed chan struct{}
+	once   sync.Once
+}
+
+// NewPipes returns a listener that the caller closes.
+func NewPipes() *Pipes { return &Pipes{conns: make(chan net.Conn), closed: make(chan struct{})} }
+
+// Dial returns a connection when Accept has the other end. If the listener is closed, so is that end.
+func (p *Pipes) Dial() net.Conn {
+	client, server := net.Pipe()
+	select {
+	case p.conns <- server:
+	case <-p.closed:
+		server.Close()
+	}
+	return client
+}
+
+// Accept implements net.Listener.
+func (p *Pipes) Accept() (net.Conn, error) {
+	select {
+	case c := <-p.conns:
+		return c, nil
+	case <-p.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+// Close implements net.Listener.
+func (p *Pipes) Close() error {
+	p.once.Do(func() { close(p.closed) })
+	return nil
+}
+
+// Addr implements net.Listener.
+func (*Pipes) Addr() net.Addr { return &net.TCPAddr{} }
 
 var ports atomic.Uint32 // number of addresses that Addr has returned
 
