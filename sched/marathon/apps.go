@@ -131,7 +131,7 @@ func (c *call) create() error {
 	if ch.app != nil {
 		return &failure{status: http.StatusConflict, Message: "An app with id [" + ch.spec.ID + "] already exists."}
 	}
-	deployment, err := c.commit(ch, true)
+	deployment, err := c.commit(true, ch)
 	if err != nil {
 		return err
 	}
@@ -191,7 +191,7 @@ func (c *call) putOne(id string, a *model.App) error {
 	if err != nil {
 		return err
 	}
-	deployment, err := c.commit(ch, c.flag("force"))
+	deployment, err := c.commit(c.flag("force"), ch)
 	if err != nil {
 		return err
 	}

@@ -22,6 +22,8 @@ type change struct {
 	app    *model.App // before; nil if it is new
 	digest string
 	scale  bool // only the number of instances differs
+
+	deployment string // its id, set by toCommand
 }
 
 // prepare validates a document for the app with the given id, or with the document's own
@@ -188,14 +190,15 @@ func sameJSON(a, b any) bool {
 	return empty(p) && empty(q)
 }
 
-// toCommand returns the command for a change, and the id of its deployment. The command
-// is refused if the app has changed since prepare.
-func (c *call) toCommand(ch *change) (command.Command, string) {
+// toCommand returns the command for a change. It is refused if the app has changed since prepare.
+func (c *call) toCommand(ch *change) command.Command {
 	if ch.scale {
 		d := c.newDeployment("scale")
-		return &command.ScaleApp{App: ch.app.ID, Instances: ch.spec.Instances, Deployment: d}, d.ID
+		ch.deployment = d.ID
+		return &command.ScaleApp{App: ch.app.ID, Instances: ch.spec.Instances, Deployment: d}
 	}
 	d := c.newDeployment("deploy")
+	ch.deployment = d.ID
 	cmd := &command.CreateRelease{
 		Release:   model.Release{App: ch.spec.ID, Spec: *ch.spec, Digest: ch.digest, CreatedAt: c.now},
 		Instances: ch.spec.Instances, Deployment: d, MustNotExist: ch.app == nil,
@@ -203,61 +206,97 @@ func (c *call) toCommand(ch *change) (command.Command, string) {
 	if ch.app != nil {
 		cmd.IfModified = ch.app.ModifyIndex
 	}
-	return cmd, d.ID
+	return cmd
 }
 
-// commit commits one change and returns the id of the deployment. It supersedes a running
-// deployment only with force. It is refused if somebody else has changed the app meanwhile,
-// but repeated if that was the scheduler, which ends deployments and counts failures.
-func (c *call) commit(ch *change, force bool) (string, error) {
+// commit commits changes in one log entry, and returns the id of the first deployment. It supersedes a running
+// deployment only with force. A change is refused if somebody else has changed its app meanwhile, but repeated
+// if that was the scheduler, which ends deployments and counts failures.
+func (c *call) commit(force bool, changes ...*change) (string, error) {
 	const attempts = 3
-	for attempt := 1; ; attempt++ {
+	if len(changes) == 0 {
+		return c.NewID(), nil
+	}
+	for _, ch := range changes {
 		if ch.app != nil && ch.app.Deployment != "" && !force {
 			return "", locked(ch.app.Deployment)
 		}
-		cmd, id := c.toCommand(ch)
-		_, err := c.propose(cmd)
-		was, now := ch.app, state.Apps.Get(c.Store.Snapshot(), ch.spec.ID)
-		if model.CodeOf(err) != model.CodeConflict || attempt == attempts || was == nil || now == nil || now.ModifyIndex == was.ModifyIndex ||
-			now.CreateIndex != was.CreateIndex || now.Release != was.Release || now.Instances != was.Instances {
-			return id, err
-		}
-		ch.app = now
 	}
+	var refusal error
+	for attempt, left := 1, changes; len(left) > 0; attempt++ {
+		var commands []command.Command
+		for _, ch := range left {
+			commands = append(commands, c.toCommand(ch))
+		}
+		results, err := c.proposeEach(commands)
+		if err != nil {
+			return "", err
+		}
+		var again []*change
+		for i, res := range results {
+			switch {
+			case res.Err == nil:
+			case res.Err.Code == model.CodeConflict && attempt < attempts && left[i].followScheduler(c.Store.Snapshot()):
+				again = append(again, left[i])
+			case refusal == nil:
+				refusal = res.Err
+			}
+		}
+		left = again
+	}
+	return changes[0].deployment, refusal
 }
 
-// commitAll commits several changes in one log entry, and replies with the first
-// deployment.
-func (c *call) commitAll(changes []*change) error {
-	var commands []command.Command
-	first := c.NewID()
-	for i, ch := range changes {
-		if ch.app != nil && ch.app.Deployment != "" && !c.flag("force") {
-			return locked(ch.app.Deployment)
-		}
-		cmd, id := c.toCommand(ch)
-		if i == 0 {
-			first = id
-		}
-		commands = append(commands, cmd)
+// followScheduler bases the change on the app in snap, if only the scheduler has changed that, and reports whether it has.
+func (ch *change) followScheduler(snap *state.Snapshot) bool {
+	was, now := ch.app, state.Apps.Get(snap, ch.spec.ID)
+	if was == nil || now == nil || now.ModifyIndex == was.ModifyIndex || now.CreateIndex != was.CreateIndex ||
+		now.Release != was.Release || now.Instances != was.Instances || now.Deployment != "" && now.Deployment != was.Deployment {
+		return false
 	}
-	if err := c.proposeAll(commands); err != nil {
+	ch.app = now
+	return true
+}
+
+// commitAll commits several changes, and replies with the first deployment.
+func (c *call) commitAll(changes []*change) error {
+	first, err := c.commit(c.flag("force"), changes...)
+	if err != nil {
 		return err
 	}
 	return c.replyDeployment(http.StatusOK, first)
 }
 
+// proposeEach proposes commands in one log entry, and returns the result of each.
+func (c *call) proposeEach(commands []command.Command) (each []command.Result, err error) {
+	if len(commands) == 1 { // the audit log names what a single command changes
+		res, err := c.propose(commands[0])
+		if res.Err != nil {
+			err = nil
+		}
+		return []command.Result{res}, err
+	}
+	batch, err := command.NewBatch(commands...)
+	if err != nil {
+		return nil, err
+	}
+	res, err := c.propose(batch)
+	if err == nil {
+		err = res.Decode(&each)
+	}
+	return each, err
+}
+
+// proposeAll proposes commands in one log entry, and returns the first refusal.
 func (c *call) proposeAll(commands []command.Command) error {
 	if len(commands) == 0 {
 		return nil
 	}
-	batch, err := command.NewBatch(commands...)
-	if err != nil {
-		return err
+	results, err := c.proposeEach(commands)
+	for _, res := range results {
+		if res.Err != nil {
+			return res.Err
+		}
 	}
-	res, err := c.propose(batch)
-	if err != nil {
-		return err
-	}
-	return res.Refusal()
+	return err
 }

@@ -764,9 +764,19 @@ func TestOnlyChangesOfUsersConflict(t *testing.T) {
 			return &raftcommand.ScaleApp{App: a.ID, Instances: 5, Deployment: model.Deployment{ID: "other"}}
 		},
 	} {
-		r := newRig(t, false)
-		r.want(http.StatusCreated, "POST", "/v2/apps", notejam)
-		r.server.Proposer = &overtaken{r.Cluster, by(state.Apps.Get(r.Store.Snapshot(), "/test/notejam"))}
-		r.want(want, "PUT", "/v2/apps/test/notejam?force=true", `{"env": {"A": "c"}}`)
+		const one, other = `{"id": "/test/notejam", "env": {"A": "c"}}`, `{"id": "/test/other", "cmd": "sleep 1", "container": {"docker": {"image": "notejam"}}}`
+		for path, body := range map[string]string{"/v2/apps/test/notejam": one, "/v2/apps": "[" + other + "," + one + "]", "/v2/groups/test": `{"apps": [` + one + "," + other + "]}"} {
+			r := newRig(t, false)
+			r.want(http.StatusCreated, "POST", "/v2/apps", notejam)
+			app := func(name string) *model.App { return state.Apps.Get(r.Store.Snapshot(), "/test/"+name) }
+			r.server.Proposer = &overtaken{r.Cluster, by(app("notejam"))}
+			out := r.want(want, "PUT", path+"?force=true", body)
+			if changed := app("notejam").Release == 2; changed != (want == http.StatusOK) || body != one && app("other").Release != 1 {
+				t.Errorf("%s, status %d: %+v and %+v", path, want, app("notejam"), app("other"))
+			}
+			if id, _ := out["deploymentId"].(string); want == http.StatusOK && state.Deployments.Get(r.Store.Snapshot(), id) == nil {
+				t.Errorf("%s: there is no deployment %q", path, id)
+			}
+		}
 	}
 }
