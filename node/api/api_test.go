@@ -94,7 +94,7 @@ func (cluster) Logs(_ context.Context, t *model.Task, stream string, follow bool
 }
 
 func (cluster) Exec(w http.ResponseWriter, _ *http.Request, t *model.Task) error {
-	_, err := io.WriteString(w, "in "+t.ID)
+	_, err := io.WriteString(w, "in "+t.ID+", "+string(t.Status.State))
 	return err
 }
 
@@ -282,6 +282,27 @@ func TestStreamsAskBeforeTheySayThatNothingIsThere(t *testing.T) {
 		h.noSync = errors.New("no leader")
 		want(200, "when it is known, without a leader")
 	}
+}
+
+func TestStreamsAskBeforeTheySayThatATaskHasNotStarted(t *testing.T) {
+	spec := model.DefaultSpec()
+	spec.ID, spec.Image = "/test/web", "web"
+	h := newFixture(t)
+	h.Must(&command.CreateRelease{Release: model.Release{App: spec.ID, Spec: spec}, Instances: 1, Deployment: model.Deployment{ID: "x", Kind: "deploy"}},
+		&command.CreateTasks{Tasks: []model.Task{{ID: "x", App: spec.ID, Env: "test", Release: 1}}})
+	want := func(state model.TaskState) {
+		t.Helper()
+		if said, _ := io.ReadAll(h.call(t, "POST", "/exec/x", "", nil).Body); string(said) != "in x, "+string(state) {
+			t.Errorf("want %s: %s", state, said)
+		}
+	}
+	h.noSync = errors.New("no leader")
+	want(model.TaskStaging)
+	h.noSync, h.late = nil, []command.Command{
+		&command.Place{Placements: []model.Placement{{Task: "x", Node: "id-ms1"}}},
+		&command.Observe{Node: "id-ms1", Statuses: []model.TaskStatus{{Task: "x", State: model.TaskRunning, Seq: 1}}},
+	}
+	want(model.TaskRunning)
 }
 
 func TestAllRoutesNeedPermission(t *testing.T) {

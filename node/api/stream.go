@@ -75,6 +75,9 @@ func progress(snap *state.Snapshot, id string) *Progress {
 // task returns the task that the path of r names.
 func (s *Server) task(r *http.Request) (*model.Task, error) {
 	id := r.PathValue("task")
+	if t := state.Tasks.Get(s.Store.Snapshot(), id); t != nil && t.Status.State.Rank() < model.TaskRunning.Rank() {
+		s.Cluster.Confirm(r.Context()) // other nodes may know that it has started; without a leader this state must do
+	}
 	snap, err := s.having(r.Context(), "task "+id, "appliance ps --all", func(snap *state.Snapshot) bool { return state.Tasks.Get(snap, id) != nil })
 	if err != nil {
 		return nil, err
