@@ -22,6 +22,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/minio/minio-go/v7"
+
 	"appliance/nfs/proto"
 	"appliance/nfs/store"
 	"appliance/node/backup/restic"
@@ -1046,6 +1048,14 @@ func TestRefusalOfAServerHasAdvice(t *testing.T) {
 		if _, err := m.Create(t.Context(), at, 0, quiet); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%v, want %q", err, want)
 		}
+	}
+}
+
+// The advice to see whether it runs does not help with a server that answers.
+func TestInternalErrorOfABucketHasAdvice(t *testing.T) {
+	failed := fmt.Errorf("save a pack: %w", minio.ErrorResponse{StatusCode: 500, Code: "InternalError", Message: "Internal Error"})
+	if err := (Place{Repository: "s3:host/bucket"}).explain(failed); !strings.Contains(err.Error(), "quota") {
+		t.Error(err)
 	}
 }
 

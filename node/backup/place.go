@@ -149,6 +149,8 @@ func (p Place) explain(err error) error {
 		out = out.Try("see on the server whether the user may read and write there, has quota left, and the disk is not read-only")
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		out = out.Try("if the server has a private CA, set AWS_CA_BUNDLE to the file with its certificate, where you set the credentials")
+	case restic.InternalError(err):
+		out = out.Try("see the log of the server, and whether its disk or the quota of the bucket is used up: --keep makes room only if the server says so")
 	case restic.Unreachable(err):
 		out = out.Try("see whether the address is right and the server runs, and repeat the command")
 	case strings.HasPrefix(p.Repository, s3):

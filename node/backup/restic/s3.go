@@ -147,6 +147,13 @@ func s3Error(err error) error {
 // fromS3 reports whether an error is the answer of a server.
 func fromS3(err error) bool { return errors.As(err, new(minio.ErrorResponse)) }
 
+// InternalError reports whether a server of S3 has failed without saying why. SeaweedFS 4.18 and rclone 1.73 answer so when their
+// disk is full, and the former also for a quota (findings/seaweedfs-quota-is-internal-error.sh).
+func InternalError(err error) bool {
+	var refused minio.ErrorResponse
+	return errors.As(err, &refused) && refused.Code == minio.InternalError
+}
+
 // meansNoFile reports whether status 404 is about the file. It also comes for a missing bucket, and from versitygw 1.8.0 for
 // an unknown access key. The client gives an answer without a body the code NoSuchKey.
 func meansNoFile(e minio.ErrorResponse) bool {
