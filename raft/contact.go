@@ -45,6 +45,7 @@ type contact struct {
 	gaps      []gap         // the longest recent ones that ended in the term in which they began
 	term      uint64        // current term
 	termBegan time.Time
+	pace      pace // has its own lock
 
 	linkLosses func() string // see there; nil: unknown
 	losses     string        // its last result
@@ -210,6 +211,9 @@ func (c *contact) slowdown() time.Duration {
 	}
 }
 
+// patience is the factor for all that waits for votes: those are late with messages, and with disks.
+func (c *contact) patience() time.Duration { return max(c.slowdown(), c.pace.get()) }
+
 // Strained reports whether messages between the masters are late: their machines or links are overloaded. Moves of
 // leadership that can wait should wait until it is over.
 func (n *Node) Strained() bool { return n.contact.timeout() > contactTimeout }
@@ -239,10 +243,10 @@ func (n *Node) watchContact(ctx context.Context) {
 func (n *Node) setTimeouts(leads bool) {
 	conf := n.raft.ReloadableConfig()
 	wanted := conf
-	wanted.ElectionTimeout = n.contact.slowdown() * electionTimeout
+	wanted.ElectionTimeout = n.contact.patience() * electionTimeout
 	wanted.HeartbeatTimeout = wanted.ElectionTimeout
-	if leads {
-		wanted.HeartbeatTimeout = electionTimeout
+	if leads { // without the pace: raft refuses proposals for its ElectionTimeout if a transfer of leadership fails
+		wanted.ElectionTimeout, wanted.HeartbeatTimeout = n.contact.slowdown()*electionTimeout, electionTimeout
 	}
 	if wanted == conf {
 		return

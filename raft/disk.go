@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"appliance/raft/storage"
 
@@ -27,6 +28,7 @@ type disk struct {
 	Storage
 	log     hraft.LogStore
 	watch   *diskLog
+	value   stopwatch // of the term and the parts of a vote
 	closed  atomic.Bool
 	closing sync.RWMutex // held while lastIndex reads and while closed is set
 }
@@ -50,6 +52,29 @@ func openDisk(c Config, log hclog.Logger) (*disk, error) {
 		return nil, fmt.Errorf("open raft directory %s: %w", c.Dir, err)
 	}
 	return d, nil
+}
+
+// Set implements hraft.StableStore.
+func (d *disk) Set(key, value []byte) error {
+	defer d.value.start()()
+	return d.Storage.Set(key, value)
+}
+
+// SetUint64 implements hraft.StableStore.
+func (d *disk) SetUint64(key []byte, n uint64) error {
+	defer d.value.start()()
+	return d.Storage.SetUint64(key, n)
+}
+
+// voteTime estimates how long it takes to store a vote now, 0 if that is not known. The writes of an election count
+// while they run, those of the log only if they are slow more than once.
+func (d *disk) voteTime() time.Duration {
+	now := time.Now()
+	median, n := d.watch.recent.median(now.Add(-writeWindow), d.watch.busy(now))
+	if n < 2 {
+		median = 0
+	}
+	return voteValues * max(valueWrites*median, d.value.estimate(now.Add(-writeWindow)))
 }
 
 // lastIndex returns the last index of the log. Goroutines outside raft use it, which may run while the node stops: the

@@ -54,3 +54,54 @@ func (d *durations) median(from time.Time, running time.Duration) (m time.Durati
 	slices.Sort(all)
 	return all[(len(all)-1)/2], len(all)
 }
+
+// latest returns how long the last write took.
+func (d *durations) latest() time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.ring[(d.next+len(d.ring)-1)%len(d.ring)].took
+}
+
+// stopwatch keeps how long the last two writes took, and since when another runs. Safe for concurrent use.
+type stopwatch struct {
+	mu           sync.Mutex
+	before, last duration
+	since        time.Time // zero: none runs
+}
+
+// start begins to measure a write, and returns the function that ends it.
+func (s *stopwatch) start() (stop func()) {
+	began := time.Now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.since = began
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.before, s.last, s.since = s.last, duration{time.Now(), time.Since(began)}, time.Time{}
+	}
+}
+
+// runs reports whether a write is being measured.
+func (s *stopwatch) runs() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !s.since.IsZero()
+}
+
+// estimate returns how long a write takes, by the one that runs and those that ended after from. A single stall counts only
+// until no write runs.
+func (s *stopwatch) estimate(from time.Time) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	recent := func(d duration) time.Duration {
+		if d.end.After(from) {
+			return d.took
+		}
+		return 0
+	}
+	if s.since.IsZero() {
+		return min(recent(s.before), recent(s.last))
+	}
+	return max(recent(s.last), time.Since(s.since))
+}

@@ -259,11 +259,14 @@ type Stats struct {
 	Commit       uint64        `json:"commit"`
 	Applied      uint64        `json:"applied"`
 	Snapshot     uint64        `json:"snapshot"`
-	LastContact  time.Duration `json:"last_contact_ns"` // since the leader's last message, 0 on the leader, -1 if there was none
-	LeaderSilent bool          `json:"deaf,omitempty"`  // no contact with the leader for the contact timeout, or nearly; not sent by older versions
-	Stood        uint64        `json:"stood,omitempty"` // last term in which this process voted for itself; not sent by older versions
-	LastWrite    time.Duration `json:"last_write_ns"`   // how long the last durable write took
-	WriteStuck   time.Duration `json:"write_stuck_ns"`  // age of the write in progress
+	LastContact  time.Duration `json:"last_contact_ns"`      // since the leader's last message, 0 on the leader, -1 if there was none
+	LeaderSilent bool          `json:"deaf,omitempty"`       // no contact with the leader for the contact timeout, or nearly; not sent by older versions
+	Stood        uint64        `json:"stood,omitempty"`      // last term in which this process voted for itself; not sent by older versions
+	Voting       bool          `json:"voting,omitempty"`     // it is storing a term or a vote; not sent by older versions
+	LastWrite    time.Duration `json:"last_write_ns"`        // how long the last durable write took
+	WriteStuck   time.Duration `json:"write_stuck_ns"`       // age of the write in progress
+	VoteTime     time.Duration `json:"vote_time_ns"`         // how long it would take to store a vote; 0 if unknown, as from older versions
+	SlowWrite    bool          `json:"slow_write,omitempty"` // the latest write or probe, or one in progress, is too slow for a leader
 	DiskError    string        `json:"disk_error,omitempty"`
 	Pending      int           `json:"pending"`         // proposals without an outcome
 	Unfit        []string      `json:"unfit,omitempty"` // why this node should not lead
@@ -279,6 +282,9 @@ func (n *Node) Stats() Stats {
 		LastWrite: time.Duration(n.disk.watch.last.Load()), Pending: n.pending.len(), LastContact: -1, Unfit: n.fitness.list(),
 		LeaderSilent: n.contact.overdue() > -contactTimeout/4, // two followers get the last heartbeat at different times
 		Stood:        n.trans.own.term.Load(),
+		Voting:       n.disk.value.runs(),
+		VoteTime:     n.disk.voteTime(),
+		SlowWrite:    max(n.disk.watch.recent.latest(), n.disk.watch.busy(time.Now())) > slowWrite,
 	}
 	if n.IsLeader() {
 		s.LastContact = 0

@@ -21,7 +21,7 @@ const (
 	portRetry   = 20 * time.Millisecond // between two attempts: a dying process closes its ports one by one
 	portTries   = 5
 	// candidateDelay is how much longer each further master waits than the one before it, so that they do not stand for
-	// election at the same time. It covers an election with a slow disk.
+	// election at the same time. It covers a vote, and is longer with slow disks: see pace.
 	candidateDelay = 200 * time.Millisecond
 	// contactTimeout is how long a follower is without contact with its leader before it asks the others whether they have
 	// any; it is longer if messages have been late (see contact). With raft's election timeouts alone, masters that give up
@@ -96,8 +96,10 @@ func (n *Node) replaceEndedLeader(ctx context.Context) error {
 		return nil
 	}
 	n.contact.endTerm(term)
+	n.setPace(others, len(voters))
 	delay, stands := n.electionDelay(others, len(voters))
-	if !stands || latestTerm(others) > term || !n.awaitTurn(ctx, delay, voters, id, term) {
+	paced := func() time.Duration { return n.contact.pace.get() * delay }
+	if !stands || latestTerm(others) > term || !n.awaitTurn(ctx, paced, others, voters, id, term) {
 		return nil
 	}
 	if now, _ := n.Leader(); now != id || delay > 0 && !ended() {
@@ -130,8 +132,7 @@ func (n *Node) replaceSilentLeader(ctx context.Context) error {
 	}
 	// Another node is a candidate: it may win, perhaps with the vote of this node, which is just being stored. If it lacks
 	// entries and is refused, it is the next one's turn.
-	slowdown := n.contact.slowdown()
-	if id == "" && n.contact.termAge(time.Now()) < slowdown*candidateDelay {
+	if id == "" && n.contact.termAge(time.Now()) < n.contact.patience()*candidateDelay {
 		return nil
 	}
 	voters, err := n.voters()
@@ -139,6 +140,7 @@ func (n *Node) replaceSilentLeader(ctx context.Context) error {
 		return err
 	}
 	others := n.survey(ctx, voters, id)
+	n.setPace(others, len(voters))
 	silent := 1
 	for _, st := range others {
 		// Candidates count, too: whoever has contact with the leader refuses them.
@@ -151,7 +153,8 @@ func (n *Node) replaceSilentLeader(ctx context.Context) error {
 		return nil
 	}
 	// The turns count from now, not from this node's timeout: that of the first candidate may be seconds longer.
-	if !n.awaitTurn(ctx, slowdown*delay, voters, id, max(term, latestTerm(others))) {
+	paced := func() time.Duration { return n.contact.patience() * delay }
+	if !n.awaitTurn(ctx, paced, others, voters, id, max(term, latestTerm(others))) {
 		return nil
 	}
 	if now, _ := n.Leader(); now != id && now != "" || n.raft.LastContact() != last || n.raft.CurrentTerm() != term {
@@ -212,10 +215,23 @@ func (n *Node) survey(ctx context.Context, voters []Server, leader string) (answ
 	return answers
 }
 
-// awaitTurn waits for delay, and reports whether nobody has begun an election after term meanwhile. It asks the others:
-// the term of this node rises only when it is stored.
-func (n *Node) awaitTurn(ctx context.Context, delay time.Duration, voters []Server, leader string, term uint64) bool {
-	return delay == 0 || sleep.For(ctx, delay) == nil && latestTerm(n.survey(ctx, voters, leader)) <= term
+// awaitTurn waits for delay, which may change meanwhile, and reports whether nobody has begun an election after term. It asks
+// the others again after a delay: the term of this node rises only when it is stored. A candidate that is still storing
+// its term or vote counts, unless it is much slower than those that a majority needs.
+func (n *Node) awaitTurn(ctx context.Context, delay func() time.Duration, others []statusReply, voters []Server, leader string, term uint64) bool {
+	if delay() > 0 {
+		for began := time.Now(); time.Since(began) < delay(); {
+			if sleep.For(ctx, min(delay()-time.Since(began), candidateDelay)) != nil || n.raft.CurrentTerm() > term {
+				return false
+			}
+		}
+		others = n.survey(ctx, voters, leader)
+		n.setPace(others, len(voters))
+	}
+	stands := func(s statusReply) bool {
+		return s.Voting && s.State == hraft.Candidate.String() && s.VoteTime < 2*n.contact.patience()*candidateDelay
+	}
+	return latestTerm(others) <= term && !n.disk.value.runs() && !slices.ContainsFunc(others, stands)
 }
 
 func latestTerm(nodes []statusReply) (term uint64) {

@@ -229,13 +229,19 @@ func (t *transport) RequestVote(id hraft.ServerID, target hraft.ServerAddress, a
 
 // vote requests a vote or pre-vote, and notes how long it took, unless there is a leader by then: then heartbeats tell
 // whether messages are late, and this answer may come from the previous leader, whose link works again.
+// A request that times out is repeated while the election lasts: a slow disk is still storing the vote.
 func (t *transport) vote(request func() error) error {
-	began := time.Now()
-	err := retryBroken(request)
-	if err == nil && !t.leaderInTime.Load() {
-		t.contact.addVote(began)
+	for first := time.Now(); ; {
+		began := time.Now()
+		err := retryBroken(request)
+		if err == nil && !t.leaderInTime.Load() {
+			t.contact.addVote(began)
+		}
+		r := t.raft.Load()
+		if err == nil || time.Since(began) < rpcTimeout || time.Since(first) > t.contact.pace.get()*electionTimeout || r == nil || r.State() != hraft.Candidate {
+			return err
+		}
 	}
-	return err
 }
 
 // InstallSnapshot implements hraft.Transport.

@@ -83,6 +83,9 @@ func (n *Node) watchFitness(ctx context.Context) {
 		}
 		reasons := n.fitness.list()
 		n.trans.deferElection.Store(len(reasons) > 0 && (leaderless.IsZero() || now.Sub(leaderless) < unfitDelay))
+		if !leaderless.IsZero() || n.contact.overdue() >= 0 {
+			n.renewPace(ctx)
+		}
 		switch {
 		case len(reasons) == 0:
 			pause, next = minPause, now
@@ -140,13 +143,15 @@ func (n *Node) successor(ctx context.Context) (Server, error) {
 		}
 	}
 	wg.Wait()
+	// Disks often become slow together, and the leader may notice it first. An election would then take long, for nothing.
+	onlySlow := slices.Equal(n.fitness.list(), []string{unfitSlow})
 	best := -1
 	for i, st := range answers {
 		if st.Term >= term && st.State == hraft.Leader.String() { // also in the same term: a deposed leader adopts the new one
 			return Server{}, errDeposed
 		}
 		fit := st.ID == servers[i].ID && st.State == hraft.Follower.String() && len(st.Unfit) == 0 && st.Last+catchUpSlack >= last
-		if fit && (best < 0 || st.Last > answers[best].Last) {
+		if fit && !(onlySlow && st.SlowWrite) && (best < 0 || st.Last > answers[best].Last) {
 			best = i
 		}
 	}
@@ -163,7 +168,8 @@ func (n *Node) requestElection(ctx context.Context, to Server) error {
 	req := &hraft.TimeoutNowRequest{RPCHeader: hraft.RPCHeader{
 		ProtocolVersion: hraft.ProtocolVersionMax, ID: []byte(n.conf.ID), Addr: []byte(n.conf.Addr)}}
 	var resp hraft.TimeoutNowResponse
-	ctx, cancel := context.WithTimeout(ctx, electedTimeout)
+	n.renewPace(ctx)
+	ctx, cancel := context.WithTimeout(ctx, n.contact.pace.get()*electedTimeout)
 	defer cancel()
 	if err := n.trans.TimeoutNow(hraft.ServerID(to.ID), hraft.ServerAddress(to.Addr), req, &resp); err != nil {
 		return err

@@ -38,6 +38,9 @@ type Disk struct {
 // usualWrite is how long a durable write takes without a fault.
 const usualWrite = 500 * time.Microsecond
 
+// valueWrites is how many durable writes the real storage needs for a term, or for either part of a vote.
+const valueWrites = 3
+
 // Effects counts the effects of a disk's faults.
 type Effects struct {
 	NoSpace, NoFiles, NoValues int // refused writes, new files and changes of metadata
@@ -182,9 +185,9 @@ func newVolume(d *Disk, img *image, snaps []*snapshot) *volume {
 	return v
 }
 
-// durable calls f and returns when its writes are durable. It waits after f, not during it, so that the log store holds no
-// lock: a goroutine that waits for a lock stops simulated time.
-func (v *volume) durable(f func() error) error {
+// durable calls f and returns when its changes are durable, after the time of so many writes. It waits after f, not during it,
+// so that the log store holds no lock: a goroutine that waits for a lock stops simulated time.
+func (v *volume) durable(writes int, f func() error) error {
 	v.busy <- struct{}{}
 	defer func() { <-v.busy }()
 	err := f()
@@ -192,7 +195,7 @@ func (v *volume) durable(f func() error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	done := len(v.steps)
-	end := time.Now().Add(d.write/2 + time.Duration(d.rand.Int64N(int64(d.write))))
+	end := time.Now().Add(time.Duration(writes) * (d.write/2 + time.Duration(d.rand.Int64N(int64(d.write)))))
 	var did Effects // on this write
 	for d.head == v && (d.hung || d.paused || time.Now().Before(end)) {
 		wait := time.Until(end)
@@ -243,19 +246,23 @@ func (v *volume) note(s step) {
 func (v *volume) StoreLog(l *hraft.Log) error { return v.StoreLogs([]*hraft.Log{l}) }
 
 func (v *volume) StoreLogs(logs []*hraft.Log) error {
-	return v.durable(func() error { return v.WAL.StoreLogs(logs) })
+	return v.durable(1, func() error { return v.WAL.StoreLogs(logs) })
 }
 
 func (v *volume) DeleteRange(low, high uint64) error {
-	return v.durable(func() error { return v.WAL.DeleteRange(low, high) })
+	return v.durable(1, func() error { return v.WAL.DeleteRange(low, high) })
 }
 
 func (v *volume) Set(key, value []byte) error {
-	return v.durable(func() error { return v.WAL.Set(key, value) })
+	return v.durable(valueWrites, func() error { return v.WAL.Set(key, value) })
 }
 
 func (v *volume) SetUint64(key []byte, n uint64) error {
-	err := v.durable(func() error { return v.WAL.SetUint64(key, n) })
+	writes := 1 // of a node's probe
+	if string(key) == termKey || string(key) == "LastVoteTerm" {
+		writes = valueWrites
+	}
+	err := v.durable(writes, func() error { return v.WAL.SetUint64(key, n) })
 	if string(key) != termKey || !errors.Is(err, syscall.ENOSPC) {
 		return err
 	}

@@ -34,7 +34,7 @@ func (s *snapshot) Cancel() error { return nil }
 // Close makes the snapshot durable atomically.
 func (s *snapshot) Close() error {
 	s.meta.Size = int64(s.data.Len())
-	return s.volume.durable(func() error {
+	return s.volume.durable(1, func() error {
 		v := s.volume
 		v.disk.mu.Lock()
 		defer v.disk.mu.Unlock()

@@ -32,6 +32,73 @@ func TestSilentLeaderIsReplacedInTurn(t *testing.T) {
 	}
 }
 
+// An election takes 18 writes in a row, a change one. Disks that are fast enough for the latter must elect a leader, too.
+func TestSlowDisksElectALeader(t *testing.T) {
+	needs.Time(t, "simulates a cluster")
+	const ms = time.Millisecond
+	for _, write := range []time.Duration{50 * ms, 150 * ms, 400 * ms, 1000 * ms} {
+		for _, slow := range [][]int{{0, 1}, {0}, {1}} { // of the followers
+			for _, since := range []time.Duration{0, 10 * time.Second} {
+				t.Run(fmt.Sprintf("%v/%v/%v", write, slow, since), func(t *testing.T) {
+					t.Parallel()
+					withSettledCluster(t, 1, 300*time.Second, func(ctx context.Context, c *cluster) {
+						for _, i := range slow {
+							c.otherMasters(c.leader())[i].disk.SetWrite(write)
+						}
+						sleep.For(ctx, since)
+						limit := oneElection + 36*write // writes vary by half, and the first candidate may let its turn pass
+						if since == 0 {                 // until the masters know of it, a vote may be split
+							limit *= 6
+						}
+						isolateLeader(ctx, t, c, -1, limit)
+					})
+				})
+			}
+		}
+	}
+}
+
+// A disk that hangs during an election seems very slow. When it works again, the long timeouts must not be waited for.
+func TestHungDiskDoesNotDelayTheElectionAfterIt(t *testing.T) {
+	needs.Time(t, "simulates a cluster")
+	for follower := range 2 {
+		for hangs := time.Second; hangs < 12*time.Second; hangs += 1700 * time.Millisecond {
+			t.Run(fmt.Sprintf("%d/%v", follower, hangs), func(t *testing.T) {
+				t.Parallel()
+				withSettledCluster(t, 1, 90*time.Second, func(ctx context.Context, c *cluster) {
+					disk := c.otherMasters(c.leader())[follower].disk
+					disk.Hang(true)
+					time.AfterFunc(hangs, func() { disk.Hang(false) })
+					isolateLeader(ctx, t, c, -1, hangs+5*time.Second)
+				})
+			})
+		}
+	}
+}
+
+// Masters often share their storage. The leader must not hand over to one that has not yet noticed that it is as slow.
+func TestDisksThatAreAllSlowKeepTheirLeader(t *testing.T) {
+	needs.Time(t, "simulates a cluster")
+	for seed := range uint64(12) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			withSettledCluster(t, seed+1, 60*time.Second, func(ctx context.Context, c *cluster) {
+				sleep.For(ctx, time.Duration(seed)*170*time.Millisecond) // probes come each second
+				leader := c.leader().running().node
+				term := leader.Stats().Term
+				for _, m := range slices.Insert(c.otherMasters(c.leader()), 0, c.leader()) {
+					m.disk.SetWrite(500 * time.Millisecond)
+					sleep.For(ctx, 400*time.Millisecond)
+				}
+				sleep.For(ctx, 30*time.Second)
+				if now := leader.Stats().Term; now != term {
+					t.Errorf("%d elections", now-term)
+				}
+			})
+		})
+	}
+}
+
 // A master that was cut off gets late answers to all that it has sent meanwhile. That is no sign of overload.
 func TestPartitionDoesNotDelayTheNextElection(t *testing.T) {
 	needs.Time(t, "simulates a cluster")
