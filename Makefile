@@ -62,7 +62,7 @@ quick: ## vet, the house rules, and all tests that are quick and need no root (P
 LABS := TestCareOfVolumes|TestCertificates|TestComposeOnOneServer|TestFullMaster|TestMasterThatIsBehind|TestMastersAwayForADay|TestNames|TestNewServer|TestNobodyIsCut|TestOneServer|TestPartialPartitions|TestPostgreSQL|TestPowerFailure|TestRecovery|TestRollingUpgrade|TestUpgradesCutNobody
 
 # Tests that measure simulated time. With the race detector they need eight times as much processor time.
-SIMULATED := TestDeathIsKnownInTwoSeconds|TestMastersThatRunLateKeepTheirLeader|TestPartitionDoesNotDelayTheNextElection|TestSilentLeaderIsReplacedInTurn|TestOutagesAreNoOverload|TestSlowDisksElectALeader|TestHungDiskDoesNotDelayTheElectionAfterIt|TestDisksThatAreAllSlowKeepTheirLeader
+SIMULATED := TestDeathIsKnownInTwoSeconds|TestMastersThatRunLateKeepTheirLeader|TestPartitionDoesNotDelayTheNextElection|TestSilentLeaderIsReplacedInTurn|TestOutagesAreNoOverload|TestSlowDisksElectALeader|TestSlowDiskBesideAMasterThatHasJustStarted|TestHungDiskDoesNotDelayTheElectionAfterIt|TestDisksThatAreAllSlowKeepTheirLeader
 
 test: test-deps build ## run all tests with the race detector; root runs the lab and the runtimes, too
 	PATH=$(TOOLS):$$PATH $(BINARIES) go test $(RACE) -timeout 15m -skip '^(TestEndToEnd|TestReadme|$(LABS)|$(SIMULATED))$$' $(PACKAGES)

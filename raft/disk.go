@@ -70,11 +70,8 @@ func (d *disk) SetUint64(key []byte, n uint64) error {
 // while they run, those of the log only if they are slow more than once.
 func (d *disk) voteTime() time.Duration {
 	now := time.Now()
-	median, n := d.watch.recent.median(now.Add(-writeWindow), d.watch.busy(now))
-	if n < 2 {
-		median = 0
-	}
-	return voteValues * max(valueWrites*median, d.value.estimate(now.Add(-writeWindow)))
+	from := now.Add(-writeWindow)
+	return voteValues * max(valueWrites*d.watch.recent.usual(from, now, d.watch.busy(now)), d.value.estimate(from))
 }
 
 // lastIndex returns the last index of the log. Goroutines outside raft use it, which may run while the node stops: the

@@ -55,6 +55,27 @@ func (d *durations) median(from time.Time, running time.Duration) (m time.Durati
 	return all[(len(all)-1)/2], len(all)
 }
 
+// usual is median for writes that followed one another, and 0 unless there are two: one stall delays the log and a probe.
+func (d *durations) usual(from, now time.Time, running time.Duration) time.Duration {
+	var all []time.Duration
+	if running > 0 {
+		all = append(all, running)
+	}
+	next := now.Add(-running) // when the following write began
+	d.mu.Lock()
+	for age := range len(d.ring) {
+		if w := d.ring[(d.next+len(d.ring)-1-age)%len(d.ring)]; w.end.After(from) && !w.end.After(next) {
+			all, next = append(all, w.took), w.end.Add(-w.took)
+		}
+	}
+	d.mu.Unlock()
+	if len(all) < 2 {
+		return 0
+	}
+	slices.Sort(all)
+	return all[(len(all)-1)/2]
+}
+
 // latest returns how long the last write took.
 func (d *durations) latest() time.Duration {
 	d.mu.Lock()
@@ -62,7 +83,8 @@ func (d *durations) latest() time.Duration {
 	return d.ring[(d.next+len(d.ring)-1)%len(d.ring)].took
 }
 
-// stopwatch keeps how long the last two writes took, and since when another runs. Safe for concurrent use.
+// stopwatch keeps how long the last two writes took, and since when another runs. Safe for concurrent use; of writes that
+// overlap, the first to end stops it.
 type stopwatch struct {
 	mu           sync.Mutex
 	before, last duration

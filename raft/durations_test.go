@@ -39,3 +39,29 @@ func TestSlowDisk(t *testing.T) {
 		})
 	}
 }
+
+func TestOneStallIsNotUsual(t *testing.T) {
+	const ms = time.Millisecond
+	now := time.Unix(1000, 0)
+	type write struct{ endedAgo, took time.Duration }
+	for name, c := range map[string]struct {
+		writes        []write
+		running, want time.Duration
+	}{
+		"none":                       {nil, 0, 0},
+		"one after the other":        {[]write{{600 * ms, 300 * ms}, {300 * ms, 300 * ms}}, 0, 300 * ms},
+		"one, and another that runs": {[]write{{900 * ms, 300 * ms}}, 400 * ms, 300 * ms},
+		"log and probe in one stall": {[]write{{101 * ms, 8000 * ms}, {100 * ms, 7000 * ms}}, 0, 0},
+		"one of them still runs":     {[]write{{ms, 8000 * ms}}, 7000 * ms, 0},
+		"a fast one after them":      {[]write{{101 * ms, 8000 * ms}, {100 * ms, 7000 * ms}, {0, ms}}, 0, ms},
+		"long ago":                   {[]write{{9000 * ms, 300 * ms}, {8000 * ms, 300 * ms}}, 0, 0},
+	} {
+		var d durations
+		for _, w := range c.writes {
+			d.add(now.Add(-w.endedAgo), w.took)
+		}
+		if got := d.usual(now.Add(-writeWindow), now, c.running); got != c.want {
+			t.Errorf("%s: %v, want %v", name, got, c.want)
+		}
+	}
+}

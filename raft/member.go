@@ -119,7 +119,7 @@ func (n *Node) handOver() {
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, 4*leaseTimeout)
 	defer cancel()
-	to, err := n.successor(ctx)
+	to, err := n.Successor(ctx)
 	if errors.Is(err, errDeposed) {
 		return
 	}

@@ -76,14 +76,14 @@ func (n *Node) watchFitness(ctx context.Context) {
 		sleep.For(ctx, sleep.Next(watchEvery))
 		now := time.Now()
 		n.evaluateDisk(now, &slow)
-		if _, addr := n.Leader(); addr != "" {
+		if _, addr := n.Leader(); addr != "" && n.contact.overdue() < 0 { // with slow disks raft remembers a lost one for long
 			leaderless = time.Time{}
 		} else if leaderless.IsZero() {
 			leaderless = now
 		}
 		reasons := n.fitness.list()
 		n.trans.deferElection.Store(len(reasons) > 0 && (leaderless.IsZero() || now.Sub(leaderless) < unfitDelay))
-		if !leaderless.IsZero() || n.contact.overdue() >= 0 {
+		if !leaderless.IsZero() {
 			n.renewPace(ctx)
 		}
 		switch {
@@ -104,8 +104,9 @@ func (n *Node) stepDown(ctx context.Context, why string) {
 	}
 	var err error
 	for range electTries {
+		// Disks often become slow together, and the leader may notice it first. An election would then take long, for nothing.
 		var to Server
-		if to, err = n.successor(ctx); err == nil {
+		if to, err = n.successor(ctx, why == unfitSlow); err == nil {
 			err = n.requestElection(ctx, to)
 		}
 		if errors.Is(err, errDeposed) {
@@ -125,9 +126,10 @@ var errDeposed = errors.New("another node leads")
 
 // Successor returns the voter with the longest log that is fit to lead in this node's place. It asks all voters, for at
 // most a second.
-func (n *Node) Successor(ctx context.Context) (Server, error) { return n.successor(ctx) }
+func (n *Node) Successor(ctx context.Context) (Server, error) { return n.successor(ctx, false) }
 
-func (n *Node) successor(ctx context.Context) (Server, error) {
+// successor is Successor. With fast it takes no voter whose latest write was slow.
+func (n *Node) successor(ctx context.Context, fast bool) (Server, error) {
 	servers, err := n.Servers()
 	if err != nil {
 		return Server{}, err
@@ -143,15 +145,13 @@ func (n *Node) successor(ctx context.Context) (Server, error) {
 		}
 	}
 	wg.Wait()
-	// Disks often become slow together, and the leader may notice it first. An election would then take long, for nothing.
-	onlySlow := slices.Equal(n.fitness.list(), []string{unfitSlow})
 	best := -1
 	for i, st := range answers {
 		if st.Term >= term && st.State == hraft.Leader.String() { // also in the same term: a deposed leader adopts the new one
 			return Server{}, errDeposed
 		}
 		fit := st.ID == servers[i].ID && st.State == hraft.Follower.String() && len(st.Unfit) == 0 && st.Last+catchUpSlack >= last
-		if fit && !(onlySlow && st.SlowWrite) && (best < 0 || st.Last > answers[best].Last) {
+		if fit && !(fast && st.SlowWrite) && (best < 0 || st.Last > answers[best].Last) {
 			best = i
 		}
 	}

@@ -58,6 +58,27 @@ func TestSlowDisksElectALeader(t *testing.T) {
 	}
 }
 
+// A master that has just started never stands in turn. The slow one, which would leave the election to it, must not wait long.
+func TestSlowDiskBesideAMasterThatHasJustStarted(t *testing.T) {
+	needs.Time(t, "simulates a cluster")
+	const write = 500 * time.Millisecond
+	for fast := range 2 {
+		t.Run(fmt.Sprint(fast), func(t *testing.T) {
+			t.Parallel()
+			withSettledCluster(t, 1, 200*time.Second, func(ctx context.Context, c *cluster) {
+				leader := c.leader()
+				others := c.otherMasters(leader)
+				others[1-fast].disk.SetWrite(write)
+				sleep.For(ctx, 10*time.Second)
+				c.crash(others[fast], others[fast].running(), true)
+				c.net.Cut(leader.name, others[fast].name, true)
+				c.restart(others[fast])
+				isolateLeader(ctx, t, c, -1, 5*time.Second+36*write)
+			})
+		})
+	}
+}
+
 // A disk that hangs during an election seems very slow. When it works again, the long timeouts must not be waited for.
 func TestHungDiskDoesNotDelayTheElectionAfterIt(t *testing.T) {
 	needs.Time(t, "simulates a cluster")
