@@ -34,28 +34,8 @@ func (d *durations) newest() time.Time {
 	return d.last
 }
 
-// median returns the median duration of the n writes that ended after from. The write in progress counts with its age,
-// running, unless that is 0.
-func (d *durations) median(from time.Time, running time.Duration) (m time.Duration, n int) {
-	d.mu.Lock()
-	var all []time.Duration
-	for _, w := range d.ring {
-		if w.end.After(from) {
-			all = append(all, w.took)
-		}
-	}
-	d.mu.Unlock()
-	if running > 0 {
-		all = append(all, running)
-	}
-	if len(all) == 0 {
-		return 0, 0
-	}
-	slices.Sort(all)
-	return all[(len(all)-1)/2], len(all)
-}
-
-// usual is median for writes that followed one another, and 0 unless there are two: one stall delays the log and a probe.
+// usual returns the median duration of the writes that ended after from and followed one another: one stall delays both the
+// log and a probe. The write in progress counts with its age, running, unless that is 0. The result is 0 unless there are two.
 func (d *durations) usual(from, now time.Time, running time.Duration) time.Duration {
 	var all []time.Duration
 	if running > 0 {

@@ -17,6 +17,8 @@ func TestSlowDisk(t *testing.T) {
 		"idle":                        {nil, 0, false},
 		"fast":                        {[]write{{300, 1}, {200, 2}, {100, 1}}, 0, false},
 		"one stall":                   {[]write{{3000, 1}}, 1500, false},
+		"log and probe in one stall":  {[]write{{101, 1500}, {100, 800}}, 0, false},
+		"the probe of it still runs":  {[]write{{1, 1500}}, 800, false},
 		"stall among fast ones":       {[]write{{400, 1}, {300, 900}, {100, 1}}, 0, false},
 		"slow":                        {[]write{{1500, 300}, {1200, 300}, {900, 300}}, 0, true},
 		"slow long ago":               {[]write{{9500, 300}, {9200, 300}, {8900, 300}}, 0, false},

@@ -178,8 +178,7 @@ func running(in *atomic.Int64, now time.Time) time.Duration {
 
 // slow reports whether the median write takes longer than limit. A single stall does not count.
 func (l *diskLog) slow(now time.Time, limit time.Duration) bool {
-	median, n := l.recent.median(now.Add(-slowWindow), l.busy(now))
-	return n >= 2 && median > limit
+	return l.recent.usual(now.Add(-slowWindow), now, l.busy(now)) > limit
 }
 
 // failed returns the last error, ErrDisk if a write has succeeded since.
