@@ -38,8 +38,8 @@ func (p *pace) get() time.Duration {
 	return p.factor
 }
 
-// set takes how long a vote takes on those of so many voters that answer. The slowest one that a majority needs must
-// have voted within the turn of a candidate.
+// set chooses the factor so that the slowest voter that a majority needs can vote within the turn of a candidate.
+// votes has the vote time of each voter that answered, at least one, and is sorted here; voters counts all of them.
 func (p *pace) set(votes []time.Duration, voters int) {
 	slices.Sort(votes)
 	factor := min(1+votes[min(voters/2, len(votes)-1)]/candidateDelay, maxPace)
