@@ -40,7 +40,7 @@ type Instance struct {
 	Priority  uint8          // 11..254; 255 for the owner of the addresses
 	Interval  time.Duration  // default DefaultInterval. Peers wait for more than three of them before they take over
 	Every     time.Duration  // how often a holder really sends adverts, default Interval; see Gone
-	Addresses []netip.Prefix // with the prefix length of the link
+	Addresses []netip.Prefix // with the prefix length of the link, to which the machine has a route
 	NoPreempt bool           // a node of higher priority does not take over from a healthy one
 	// Health reports how well this node's proxy serves. It is called every Interval
 	// and must not block. The node yields to those that serve better.

@@ -27,8 +27,11 @@ func putAddress(link netlink.Link, p netip.Prefix, life time.Duration) error {
 	a.ValidLft = int(life / time.Second)
 	a.PreferedLft = a.ValidLft
 	if p.Addr().Is6() {
-		a.Flags = unix.IFA_F_NODAD // duplicate address detection would delay the takeover
 		a.PreferedLft = 0          // else it may be the source of this machine's connections, which a move would cut
+		a.Flags = unix.IFA_F_NODAD // duplicate address detection would delay the takeover
+		// The machine has a route to its network, which would get this lifetime. And one by way of the loopback interface would
+		// outlast the address (findings/ipv6-address-lifetime-and-routes.sh).
+		a.Flags |= unix.IFA_F_NOPREFIXROUTE
 	}
 	if err := netlink.AddrReplace(link, a); err != nil {
 		return fmt.Errorf("add %v to %s: %w", p, link.Attrs().Name, err)
@@ -41,6 +44,18 @@ func dropAddress(link netlink.Link, p netip.Prefix) error {
 	err := netlink.AddrDel(link, address(p))
 	if err != nil && !errors.Is(err, syscall.EADDRNOTAVAIL) && !errors.Is(err, syscall.ENODEV) {
 		return fmt.Errorf("remove %v from %s: %w", p, link.Attrs().Name, err)
+	}
+	return nil
+}
+
+// dropRoute removes the route that the kernel has added together with an address of IPv6, if it is there.
+func dropRoute(link netlink.Link, p netip.Prefix) error {
+	if p.Addr().Is4() {
+		return nil
+	}
+	err := netlink.RouteDel(&netlink.Route{LinkIndex: link.Attrs().Index, Dst: address(p).IPNet, Protocol: unix.RTPROT_KERNEL})
+	if err != nil && !errors.Is(err, syscall.ESRCH) {
+		return fmt.Errorf("remove the route to %v from %s: %w", p, link.Attrs().Name, err)
 	}
 	return nil
 }

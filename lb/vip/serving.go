@@ -227,14 +227,15 @@ func (s *serving) quieten() error {
 	return nil
 }
 
-// clearLoopback removes the addresses from the loopback interface, if they are there.
+// clearLoopback removes the addresses from the loopback interface, if they are there, and the routes that earlier versions
+// have left with them.
 func (i *Instance) clearLoopback() error {
 	lo, err := loopback()
 	if err != nil {
 		return err
 	}
 	for _, p := range i.Addresses {
-		if err := dropAddress(lo, single(p)); err != nil {
+		if err := cmp.Or(dropAddress(lo, single(p)), dropRoute(lo, single(p))); err != nil {
 			return err
 		}
 	}
