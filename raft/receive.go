@@ -18,6 +18,8 @@ import (
 //   - A vote is refused to a candidate that is no voter in the configuration of this master. But if the candidate has a
 //     longer log, that may have made it a voter, and with the leader lost for ever no master could tell. The Raft paper
 //     has no such rule (section 6): only the logs are compared.
+//   - A candidate grants pre-votes for the term in which it stands. Those that have waited while it stored its vote make
+//     others stand in that term, too, and the vote is split. Here they are refused.
 type receiver struct {
 	raft interface {
 		AppliedIndex() uint64
@@ -46,6 +48,7 @@ func (t *transport) receive(r receiver) {
 				r.acceptCandidate(&req.RPCHeader, req.LastLogIndex)
 			case *hraft.RequestPreVoteRequest:
 				r.acceptCandidate(&req.RPCHeader, req.LastLogIndex)
+				rpc = t.refuseRival(rpc, req)
 			}
 			select {
 			case t.requests <- rpc:
@@ -98,14 +101,32 @@ func (r receiver) acceptCandidate(h *hraft.RPCHeader, last uint64) {
 // skipInstalled answers a snapshot that is not needed as installed. That is decided when raft begins to read it: the
 // requests before it have been processed then, and its term has been checked.
 func (t *transport) skipInstalled(rpc hraft.RPC, req *hraft.InstallSnapshotRequest, r receiver) hraft.RPC {
+	rpc.Reader = &snapshotReader{Reader: rpc.Reader, installed: func() bool { return r.installed(req) }}
+	return t.amend(rpc, func(a *hraft.RPCResponse) {
+		if resp, ok := a.Response.(*hraft.InstallSnapshotResponse); ok && errors.Is(a.Error, errInstalled) {
+			resp.Success, a.Error = true, nil
+		}
+	})
+}
+
+// refuseRival refuses a pre-vote for a term in which this node has just begun to ask for votes. Later ones are granted:
+// their sender may have missed that request, has no other way to learn the term, and may be the only one that can win.
+func (t *transport) refuseRival(rpc hraft.RPC, req *hraft.RequestPreVoteRequest) hraft.RPC {
+	return t.amend(rpc, func(a *hraft.RPCResponse) {
+		if resp, ok := a.Response.(*hraft.RequestPreVoteResponse); ok && t.own.justBegan(req.Term) {
+			resp.Granted = false
+		}
+	})
+}
+
+// amend lets change alter raft's response to a request before it is sent.
+func (t *transport) amend(rpc hraft.RPC, change func(*hraft.RPCResponse)) hraft.RPC {
 	answer, from := rpc.RespChan, make(chan hraft.RPCResponse, 1)
-	rpc.Reader, rpc.RespChan = &snapshotReader{Reader: rpc.Reader, installed: func() bool { return r.installed(req) }}, from
+	rpc.RespChan = from
 	t.wg.Go(func() {
 		select {
 		case a := <-from:
-			if resp, ok := a.Response.(*hraft.InstallSnapshotResponse); ok && errors.Is(a.Error, errInstalled) {
-				resp.Success, a.Error = true, nil
-			}
+			change(&a)
 			answer <- a // buffered
 		case <-t.done:
 		}

@@ -20,6 +20,8 @@ type lateStable struct {
 func (s lateStable) Set(key, value []byte) error {
 	err := s.StableStore.Set(key, value)
 	if err == nil && string(key) == "LastVoteCand" && string(value) == s.own.self {
+		now := time.Now()
+		s.own.began.Store(&now)
 		s.own.term.Store(s.own.voting)
 	}
 	return s.ignoreClosed(err)
@@ -48,6 +50,14 @@ type candidacy struct {
 	self   string // address
 	voting uint64 // term of the vote that raft's main loop is storing
 	term   atomic.Uint64
+	began  atomic.Pointer[time.Time] // when that vote was stored
+}
+
+// justBegan reports whether this node has stored its vote for itself in a term so recently that its requests for the votes
+// of others may be on their way.
+func (c *candidacy) justBegan(term uint64) bool {
+	began := c.began.Load()
+	return began != nil && c.term.Load() == term && time.Since(*began) < candidateDelay
 }
 
 // leads reports whether this node may be the leader of a term. It is true without a candidacy, in tests.

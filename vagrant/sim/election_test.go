@@ -59,11 +59,13 @@ func TestSlowDisksElectALeader(t *testing.T) {
 }
 
 // A master that has just started never stands in turn. The slow one, which would leave the election to it, must not wait long.
+// Nor may the other one stand in the same term; raft's random timeouts give it that chance in one run of nine.
 func TestSlowDiskBesideAMasterThatHasJustStarted(t *testing.T) {
 	needs.Time(t, "simulates a cluster")
 	const write = 500 * time.Millisecond
-	for fast := range 2 {
-		t.Run(fmt.Sprint(fast), func(t *testing.T) {
+	for run := range 40 {
+		fast := min(run%8, 1) // with 1 the slow master stores its own vote before it asks for the other
+		t.Run(fmt.Sprintf("%d/%d", fast, run), func(t *testing.T) {
 			t.Parallel()
 			withSettledCluster(t, 1, 200*time.Second, func(ctx context.Context, c *cluster) {
 				leader := c.leader()
