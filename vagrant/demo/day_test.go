@@ -42,10 +42,6 @@ func TestMastersAwayForADay(t *testing.T) {
 		u.must(t, append(append([]string{"chaos", "clock"}, all...), "--dir", u.o.Dir, "--offset=25h", "--for=10m", "--accept-risk=lose-quorum")...)
 		u.killContainer(t, "ms1")
 		u.must(t, "lab", "kill", "ms2")
-		// How long a process takes to start depends on the labs beside this one.
-		if err := await(t.Context(), stepTime, u.front(u.addr("ms2")+":80", envTest)); err != nil {
-			t.Error("ms2 after its restart: ", err)
-		}
 	})
 	u.step(t, "apps are served and names resolved", func(t *testing.T) { u.serves(t, envTest, firstUsers, fronts, agents) })
 	for _, m := range []string{"ms1", "ms2"} { // ms2 has restarted
