@@ -235,9 +235,13 @@ func (n *Node) handOver(ctx context.Context, job *replacement) error {
 	var asked sync.WaitGroup
 	defer asked.Wait()
 	defer shorten()
+	ln, unserved := n.drains.Earlier.Listen() // before the successor starts
 	asked.Go(func() {
-		if err := n.drains.Earlier.Serve(limit, n.proxy, hurry); err != nil {
-			n.log.Warn("instances that stop do not wait for the connections of this process", "err", err)
+		if unserved == nil {
+			unserved = n.drains.Earlier.Serve(limit, ln, n.proxy, hurry)
+		}
+		if unserved != nil {
+			n.log.Warn("instances that stop do not wait for the connections of this process", "err", unserved)
 		}
 	})
 	next, err := n.start(ctx, job)

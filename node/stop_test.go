@@ -101,9 +101,10 @@ func TestStopThatWaitsForAVisitor(t *testing.T) {
 	var parts sync.WaitGroup
 	t.Cleanup(parts.Wait)
 	var hurried, ended atomic.Bool
-	parts.Go(func() {
-		_ = ingress.Earlier{Dir: earlierDir(c.Run)}.Serve(t.Context(), nil, func() { hurried.Store(true) })
-	})
+	earlier := ingress.Earlier{Dir: earlierDir(c.Run)}
+	ln, err := earlier.Listen()
+	must(err)
+	parts.Go(func() { _ = earlier.Serve(t.Context(), ln, nil, func() { hurried.Store(true) }) })
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	parts.Go(func() {

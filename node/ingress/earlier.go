@@ -35,20 +35,23 @@ const (
 	earlierTimeout = time.Second
 )
 
-// Serve makes this process one of them until ctx ends. stop is called when the node is
-// stopped: the connections have less time then.
-func (e Earlier) Serve(ctx context.Context, p *lb.Proxy, stop func()) error {
+// Listen makes this process one of them, for Serve. It must return before the successor starts. That one
+// takes a socket that is bound and does not listen yet for that of a killed process, and removes it.
+// And Follow finds a socket that appears later only with the next table.
+func (e Earlier) Listen() (net.Listener, error) {
 	if err := os.MkdirAll(e.Dir, 0o700); err != nil {
-		return err
+		return nil, err
 	}
 	path := filepath.Join(e.Dir, strconv.Itoa(os.Getpid()))
 	if err := os.Remove(path); err != nil && !os.IsNotExist(err) {
-		return err
+		return nil, err
 	}
-	ln, err := net.Listen("unix", path) // closing it removes the file
-	if err != nil {
-		return err
-	}
+	return net.Listen("unix", path) // closing it removes the file
+}
+
+// Serve answers later processes until ctx ends, and closes ln. stop is called when the node is
+// stopped: the connections have less time then.
+func (Earlier) Serve(ctx context.Context, ln net.Listener, p *lb.Proxy, stop func()) error {
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST "+pathEarlierStop, func(http.ResponseWriter, *http.Request) { stop() })
 	var mu sync.Mutex

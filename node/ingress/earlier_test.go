@@ -3,9 +3,9 @@ package ingress
 import (
 	"context"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -14,6 +14,15 @@ import (
 	"appliance/lb"
 	"appliance/raft/model"
 )
+
+func listenAsEarlier(t *testing.T, e Earlier) net.Listener {
+	t.Helper()
+	ln, err := e.Listen()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return ln
+}
 
 // A process that another one has replaced sends a stopping task nothing new, and says when
 // the last request on it has ended.
@@ -38,10 +47,8 @@ func TestEarlierProcessesFinishTheirRequests(t *testing.T) {
 	e.withdraw(t.Context(), "a")() // there is none
 	ctx, end := context.WithCancel(t.Context())
 	stopped, ended := make(chan struct{}), make(chan error, 1)
-	go func() { ended <- e.Serve(ctx, proxy, func() { close(stopped) }) }()
-	for entries, _ := os.ReadDir(e.Dir); len(entries) == 0; entries, _ = os.ReadDir(e.Dir) {
-		time.Sleep(time.Millisecond)
-	}
+	ln := listenAsEarlier(t, e)
+	go func() { ended <- e.Serve(ctx, ln, proxy, func() { close(stopped) }) }()
 	got := make(chan int, 1)
 	go func() { got <- get() }()
 	for proxy.InFlight("a") == 0 {
@@ -105,11 +112,9 @@ func TestHeldRequestsOfEarlierProcessesGoOn(t *testing.T) {
 	var parts sync.WaitGroup
 	defer parts.Wait()
 	defer end()
-	parts.Go(func() { _ = e.Serve(ctx, old, nil) })
-	for entries, _ := os.ReadDir(e.Dir); len(entries) == 0; entries, _ = os.ReadDir(e.Dir) {
-		time.Sleep(time.Millisecond)
-	}
-	parts.Go(func() { e.Follow(ctx, routes) })
+	ln := listenAsEarlier(t, e)
+	parts.Go(func() { e.Follow(ctx, routes) }) // the successor may be the first
+	parts.Go(func() { _ = e.Serve(ctx, ln, old, nil) })
 	e.withdraw(ctx, "a")()
 	next := table(nil, "a", "b") // made before a was to stop
 	defer time.AfterFunc(50*time.Millisecond, func() { routes.swap(next, 2) }).Stop()
