@@ -62,7 +62,7 @@ func TestCandidateWithALostLeaderVotesAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	var loops sync.WaitGroup
-	t.Cleanup(func() { loops.Wait(); f.node.trans.CloseStreams(); f.leader.CloseStreams() })
+	t.Cleanup(loops.Wait)
 	loops.Go(func() { f.node.watchContact(t.Context()) })
 	loops.Go(func() { f.node.replaceLeader(t.Context()) })
 	until := func(what string, done func(leader string) bool) {

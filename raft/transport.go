@@ -139,6 +139,7 @@ func (t *transport) Consumer() <-chan hraft.RPC { return t.requests }
 func (t *transport) Close() error {
 	t.once.Do(func() { close(t.done) })
 	err := t.NetworkTransport.Close()
+	t.CloseStreams() // the pooled connections
 	t.wg.Wait()
 	return err
 }

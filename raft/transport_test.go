@@ -2,6 +2,7 @@ package raft
 
 import (
 	"context"
+	"errors"
 	"net"
 	"testing"
 	"time"
@@ -67,6 +68,27 @@ func listen(t *testing.T, addr string) (*transport, string) {
 	trans := newTransport(stream{Listener: ln, addr: ln.Addr().String(), dial: dial, peer: func(net.Conn) string { return "" }}, new(contact), hclog.NewNullLogger())
 	t.Cleanup(func() { trans.Close() })
 	return trans, ln.Addr().String()
+}
+
+// Otherwise only the garbage collector ends them, and the goroutines that serve them on the other master.
+func TestCloseEndsPooledConnections(t *testing.T) {
+	f := newFollower(t)
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var pooled net.Conn
+	dial := func(ctx context.Context, addr string) (_ net.Conn, err error) {
+		pooled, err = (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+		return pooled, err
+	}
+	f.leader.Close()
+	f.leader = newTransport(stream{Listener: ln, addr: ln.Addr().String(), dial: dial}, new(contact), hclog.NewNullLogger())
+	f.append(0, 0, 0, lines(1, 1, 1))
+	f.leader.Close()
+	if err := pooled.Close(); !errors.Is(err, net.ErrClosed) {
+		t.Errorf("the connection was still open: %v", err)
+	}
 }
 
 // A master that was restarted gets the vote requests of the next election, although all pooled connections to it are
