@@ -12,7 +12,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"testing/iotest"
 	"time"
 
 	"appliance/raft/model"
@@ -206,9 +205,13 @@ func TestLostCallerIsNotTheEndOfInput(t *testing.T) {
 // A command must not take the part that could be read for all of its input. But nohup gives one that is not open for reading.
 func TestUnreadableInputIsAnError(t *testing.T) {
 	for _, http2 := range []bool{false, true} {
-		srv := server(t, http2, process(make(chan bool, 2)))
 		for cause, fails := range map[error]bool{syscall.EIO: true, syscall.EBADF: false} {
-			in := io.MultiReader(strings.NewReader("part"), iotest.ErrReader(cause))
+			in, typed := io.Pipe() // fails once the command runs: before that, the server may not learn of it at all
+			srv := server(t, http2, func(ctx context.Context, c Command, spec runtime.ExecSpec) (int, error) {
+				_, _ = io.WriteString(typed, "part")
+				typed.CloseWithError(cause)
+				return process(make(chan bool, 1))(ctx, c, spec)
+			})
 			_, err := call(t.Context(), srv, Streams{In: in, Out: io.Discard})
 			if (err != nil) != fails || fails && !errors.Is(err, cause) {
 				t.Errorf("http2 %v, %v: the result is %v", http2, cause, err)
