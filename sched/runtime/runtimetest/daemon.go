@@ -32,14 +32,19 @@ func DockerdIn(t testing.TB, root string) (host string) {
 	cgroup := "/appliance/" + CgroupPrefix + filepath.Base(run)
 	cmd := exec.Command(dockerd, "--host", host, "--data-root", root, "--exec-root", filepath.Join(run, "x"),
 		"--pidfile", filepath.Join(run, "pid"), "--cgroup-parent", cgroup, "--live-restore")
-	Daemon(t, cmd, func() bool { // it listens when it is ready
+	Daemon(t, cmd, listens(socket))
+	return host
+}
+
+// listens tells whether a daemon is ready. That its socket exists does not: until it listens, it refuses.
+func listens(socket string) func() bool {
+	return func() bool {
 		conn, err := net.Dial("unix", socket)
 		if err == nil {
 			conn.Close()
 		}
 		return err == nil
-	})
-	return host
+	}
 }
 
 // Containerd starts the containerd of the distribution with its own state, which ends with the test, and returns the path
@@ -58,10 +63,7 @@ func Containerd(t testing.TB) (socket string) {
 	if err := os.WriteFile(filepath.Join(run, "config.toml"), []byte(conf), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	Daemon(t, exec.Command(bin, "--config", filepath.Join(run, "config.toml")), func() bool {
-		_, err := os.Stat(socket)
-		return err == nil
-	})
+	Daemon(t, exec.Command(bin, "--config", filepath.Join(run, "config.toml")), listens(socket))
 	return socket
 }
 

@@ -53,7 +53,13 @@ func Isolate(m *testing.M) int {
 		fmt.Fprintln(os.Stderr, "isolate:", err)
 		return 1
 	}
-	defer sweep(dir)
+	defer os.RemoveAll(dir)
+	release, err := shareCgroups()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "isolate:", err)
+		return 1
+	}
+	defer release()
 	cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
 	cmd.Args[0] = os.Args[0]
 	// Every container starts this binary as a shim, and with the race detector
@@ -117,17 +123,36 @@ func Dir(t testing.TB) string {
 	return d
 }
 
-// sweep removes what a killed test has left outside its namespaces: files and
-// empty cgroups, also those of earlier runs.
-func sweep(dir string) {
-	_ = os.RemoveAll(dir)
+// shareCgroups announces a run to those of other packages, which have the same
+// cgroups. The last one to release them sweeps: a cgroup that is empty may be
+// in use, since rules of the packet filter name it by its inode.
+func shareCgroups() (release func(), err error) {
+	root, err := os.Open("/sys/fs/cgroup")
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.Flock(int(root.Fd()), unix.LOCK_SH); err != nil {
+		return nil, errors.Join(err, root.Close())
+	}
+	return func() {
+		defer root.Close()
+		_ = unix.Flock(int(root.Fd()), unix.LOCK_UN) // or two that end together might leave it to each other
+		if unix.Flock(int(root.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil {
+			sweep()
+		}
+	}, nil
+}
+
+// sweep removes the empty cgroups that tests have left, also those of earlier
+// runs.
+func sweep() {
 	dirs, _ := filepath.Glob("/sys/fs/cgroup/*/appliance/" + CgroupPrefix + "*/*")
 	parents, _ := filepath.Glob("/sys/fs/cgroup/*/appliance/" + CgroupPrefix + "*")
 	unified, _ := filepath.Glob("/sys/fs/cgroup/appliance/" + CgroupPrefix + "*/*")
 	tops, _ := filepath.Glob("/sys/fs/cgroup/appliance/" + CgroupPrefix + "*")
 	for _, d := range append(append(dirs, unified...), append(parents, tops...)...) {
 		if !strings.HasSuffix(d, ".procs") {
-			_ = unix.Rmdir(d) // fails if another run uses it
+			_ = unix.Rmdir(d) // fails if it has processes
 		}
 	}
 	for _, d := range []string{"/sys/fs/cgroup/appliance", "/sys/fs/cgroup/*/appliance", "/sys/fs/cgroup/appliance.slice", "/sys/fs/cgroup/*/appliance.slice"} {
