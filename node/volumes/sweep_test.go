@@ -16,11 +16,12 @@ import (
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
 	"appliance/raft/needs"
+	"appliance/sched/runtime/runtimetest"
 )
 
 func TestMain(m *testing.M) {
 	mount.Applet()
-	os.Exit(m.Run())
+	os.Exit(runtimetest.Isolate(m)) // mount namespaces of other programs would keep loop devices busy
 }
 
 // recordMount writes the record of a mount whose target is not mounted. It returns the path of its files without extension.

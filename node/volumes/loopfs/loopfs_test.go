@@ -12,9 +12,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"appliance/raft/needs"
+	"appliance/sched/runtime/runtimetest"
 )
 
 const mib = 1 << 20
+
+// A mount namespace that another program makes would get copies of these mounts, and keep their devices busy.
+func TestMain(m *testing.M) { os.Exit(runtimetest.Isolate(m)) }
 
 func check(t *testing.T, err error) {
 	t.Helper()
