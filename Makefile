@@ -10,8 +10,9 @@ SEEDS    ?= 50
 SEED     ?= 1
 LONG     ?= 1h
 ROOT     := $(if $(filter-out 0,$(shell id -u)),sudo)
-# The race detector leaves out password hashes, which share no memory, and SQLite, whose memory is not Go's.
-RACE     := -race $(foreach p,golang.org/x/crypto/scrypt golang.org/x/crypto/blowfish modernc.org/...,-gcflags=$(p)=-race=false)
+# The race detector leaves out password hashes, which share no memory, and SQLite, whose memory is not Go's. List no package
+# that uses generic code, like modernc.org/sqlite: the linker may take its copy of sync.Map for all, and false races are reported.
+RACE     := -race $(foreach p,golang.org/x/crypto/scrypt golang.org/x/crypto/blowfish modernc.org/sqlite/lib modernc.org/memory,-gcflags=$(p)=-race=false)
 # Otherwise it delays the exit of each process that a test starts by a second.
 export GORACE ?= atexit_sleep_ms=0
 
