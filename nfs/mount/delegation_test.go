@@ -313,9 +313,10 @@ func TestAloneUntilTheDiskIsFull(t *testing.T) {
 		t.Fatalf("after %d MiB: %v", written>>20, err)
 	}
 	must(t, f.Sync())
+	must(t, f.Close()) // an open file keeps its space
 	must(t, os.Remove(d+"/large"))
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(50 * time.Millisecond) { // the server frees the space a moment later
-		if err := os.WriteFile(d+"/small", []byte("small"), 0o644); err == nil {
+		if err := os.WriteFile(d+"/half", make([]byte, written/2), 0o644); err == nil {
 			break
 		} else if !errors.Is(err, syscall.ENOSPC) || time.Now().After(deadline) {
 			t.Fatal(err)
