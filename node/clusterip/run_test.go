@@ -49,9 +49,10 @@ func TestConnectionsFollowTheState(t *testing.T) {
 	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Network: model.NetworkHost, Ports: []model.Port{{ContainerPort: 5432}}})
 	c.Run("one", "/test/db", "ms1", server(t, "one"))
 
-	known := make(chan struct{})
+	t.Cleanup(func() { _ = network.RemoveClusterIPs() }) // Open keeps rules that it finds
+	known, learn := context.WithCancel(t.Context())
 	rules := &Rules{Node: "id-ms1", Addr: here.Addr().String(), DNS: "8600", Catalog: discovery.Watch(t.Context(), c.Store, nil),
-		Known: func(context.Context) { <-known }, Report: func(part, why, fix string) {
+		Known: func(context.Context) { <-known.Done() }, Report: func(part, why, fix string) {
 			if why != "" {
 				t.Errorf("%s: %s", part, why)
 			}
@@ -62,7 +63,7 @@ func TestConnectionsFollowTheState(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error)
 	go func() { ended <- rules.Run(ctx) }()
-	defer func() { stop(); <-ended }()
+	defer func() { stop(); learn(); <-ended }()
 
 	at := net.JoinHostPort(state.Apps.Get(c.Store.Snapshot(), "/test/db").ClusterIP, "5432")
 	reaches := func() string {
@@ -84,7 +85,7 @@ func TestConnectionsFollowTheState(t *testing.T) {
 	if got := reaches(); got != "one" {
 		t.Errorf("before the state is known, the rules have changed: %s", got)
 	}
-	close(known)
+	learn()
 	eventually("the new instance gets the connections", "two")
 
 	conn, err := nftables.New()
