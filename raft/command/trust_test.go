@@ -76,7 +76,7 @@ func (m *machine) said(holders map[string]map[string]bool) model.NodeTrust {
 // that are up must always trust each other.
 func TestRotationNeverPartsTheLiving(t *testing.T) {
 	done := 0
-	rapid.Check(t, func(t *rapid.T) {
+	history := func(t *rapid.T, often ...string) {
 		c := commandtest.New()
 		ring := func(id string) model.Ring { return model.Ring{Keys: []model.TrustKey{{ID: id}}, Active: id} }
 		c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c",
@@ -128,7 +128,7 @@ func TestRotationNeverPartsTheLiving(t *testing.T) {
 				done++
 			}
 		}
-		t.Repeat(map[string]func(*rapid.T){
+		actions := map[string]func(*rapid.T){
 			"begin": func(t *rapid.T) { try(&command.RotateKey{Ring: aRing(t), Step: command.StepBegin, At: now}) },
 			"abort": func(t *rapid.T) {
 				if rapid.IntRange(0, 5).Draw(t, "often") == 0 {
@@ -208,8 +208,15 @@ func TestRotationNeverPartsTheLiving(t *testing.T) {
 					}
 				}
 			},
-		})
-	})
+		}
+		for i, name := range often {
+			actions[fmt.Sprint(name, " ", i)] = actions[name]
+		}
+		t.Repeat(actions)
+	}
+	rapid.Check(t, func(t *rapid.T) { history(t) })
+	// A rotation needs these in order, some twice. While they are as rare as the others, few histories get to its end.
+	rapid.Check(t, func(t *rapid.T) { history(t, "begin", "make", "round", "round", "round", "lead", "lead", "lead") })
 	if done == 0 && !testing.Short() { // with -short rapid tries only a few short histories
 		t.Errorf("no rotation was finished: the test shows nothing")
 	}
