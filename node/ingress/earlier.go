@@ -35,9 +35,9 @@ const (
 	earlierTimeout = time.Second
 )
 
-// Listen makes this process one of them, for Serve. It must return before the successor starts. That one
-// takes a socket that is bound and does not listen yet for that of a killed process, and removes it.
-// And Follow finds a socket that appears later only with the next table.
+// Listen creates the socket of this process in Dir, for Serve, or returns why it cannot. Call it before the successor
+// starts: that one removes a socket that is bound and does not listen yet, like that of a killed process, and its
+// Follow finds a socket that appears later only with the next table.
 func (e Earlier) Listen() (net.Listener, error) {
 	if err := os.MkdirAll(e.Dir, 0o700); err != nil {
 		return nil, err
