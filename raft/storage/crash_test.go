@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"appliance/raft/needs"
+
 	hclog "github.com/hashicorp/go-hclog"
 	hraft "github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
@@ -117,5 +119,43 @@ func reopen(t *testing.T, dir string, stored, last uint64) {
 		if err := d.StoreLog(&hraft.Log{Index: at, Term: 2, Data: []byte("next")}); err != nil {
 			t.Fatalf("after the power cut the log refuses entry %d: %v", at, err)
 		}
+	}
+}
+
+// A process is killed between the write of entries and their sync. The next one finds them in the page cache, and
+// acknowledges them without another write.
+func TestEntriesOfAKilledProcessAreSyncedAtTheStart(t *testing.T) {
+	defer func(size int) { wal.DefaultSegmentSize = size }(wal.DefaultSegmentSize)
+	wal.DefaultSegmentSize = 64 << 10
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	open := func(dir string) *Store {
+		d, err := Open(Files{Dir: dir}, hclog.NewNullLogger())
+		must(err)
+		return d
+	}
+	disk := needs.NewPoweredDisk(t, 64<<20)
+	for name, size := range map[string]int{"small": 8 << 10, "seals its segment": 70 << 10} {
+		dir := filepath.Join(disk.Dir, name)
+		d := open(dir)
+		must(errors.Join(d.StoreLog(&hraft.Log{Index: 1, Term: 1, Data: []byte("1")}), d.Close()))
+		files := content(t, dir)
+		other := afterPowerCut(t, files, files, nil, true) // tells what the write is
+		d = open(other)
+		must(errors.Join(d.StoreLog(&hraft.Log{Index: 2, Term: 1, Data: []byte(strings.Repeat("2", size))}), d.Close()))
+		segment := segmentOf(filepath.Join(dir, "log"), 1)
+		f, err := os.OpenFile(segment, os.O_WRONLY, 0)
+		must(err)
+		_, err = f.Write(content(t, other)[strings.TrimPrefix(segment, dir+"/")])
+		must(errors.Join(err, f.Close()))
+
+		must(open(dir).Close())
+		disk.Cut()
+		disk.Restart()
+		reopen(t, dir, 2, 2)
 	}
 }

@@ -33,6 +33,7 @@ type exam struct {
 	best        *snapFile // the newest intact one
 	tail        tailRecord
 	hasTail     bool
+	unsynced    []string   // the newest snapshot and segment: a killed process may have left them in the page cache
 	wipe        *wipeRange // an unfinished write, nil if there is none
 	aside       []string   // segments and snapshots that are damaged and not needed
 	damage      []Damage
@@ -60,6 +61,9 @@ func examine(f Files) (*exam, error) {
 		if s := &e.snaps[i]; s.damage == nil && (e.best == nil || s.index > e.best.index) {
 			e.best = s
 		}
+	}
+	if e.best != nil {
+		e.unsynced = append(e.unsynced, e.best.dir)
 	}
 	e.readMeta()
 	if len(e.damage) > 0 {
@@ -116,6 +120,9 @@ func (e *exam) readSegments() error {
 			continue
 		}
 		e.addEntries(path, info, s, info.BaseIndex+uint64(len(s.entries))-1)
+		if err == nil {
+			e.unsynced = append(e.unsynced, path)
+		}
 		if s.indexStart != 0 {
 			e.meta.State, e.rebuild = rotated(e.meta.State, s, time.Now()), true
 		}
@@ -256,6 +263,11 @@ func (e *exam) err() error {
 // repair makes the repairs that lose nothing, and opens the second copy of the database. Damaged files that are not
 // needed are moved aside.
 func (e *exam) repair(log hclog.Logger) error {
+	for _, path := range e.unsynced { // from now on they count as stored
+		if err := durable.SyncFile(path); err != nil {
+			return err
+		}
+	}
 	aside := e.files.aside()
 	if err := os.MkdirAll(e.files.copies(), 0o700); err != nil {
 		return err

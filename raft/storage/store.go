@@ -91,7 +91,7 @@ func (e *exam) open(log hclog.Logger) (*Store, error) {
 		e.copy.Close()
 		return nil, fmt.Errorf("open raft log in %s: %w", dir, err)
 	}
-	checked := &checkedLog{LogStore: w, dir: dir, tail: t, first: e.first, sums: e.sums}
+	checked := &checkedLog{LogStore: w, dir: dir, tail: t, damaged: func(error) {}, first: e.first, sums: e.sums}
 	s := &Store{LogStore: checked, StableStore: w, log: checked}
 	s.close = func() error { return errors.Join(w.Close(), t.close(), e.copy.Close()) }
 	snaps, err := hraft.NewFileSnapshotStoreWithLogger(e.files.Dir, keepSnapshots, log.Named("snapshot"))
