@@ -1,6 +1,7 @@
 package raft
 
 import (
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -47,11 +48,33 @@ func openDisk(c Config, log hclog.Logger) (*disk, error) {
 	}
 	d := &disk{Storage: s, watch: &diskLog{LogStore: s, dir: c.Dir}}
 	var err error
-	if d.log, err = hraft.NewLogCache(logCache, d.watch); err != nil {
+	if err = completeInstall(s, log); err == nil {
+		d.log, err = hraft.NewLogCache(logCache, d.watch)
+	}
+	if err != nil {
 		s.Close()
 		return nil, fmt.Errorf("open raft directory %s: %w", c.Dir, err)
 	}
 	return d, nil
+}
+
+// completeInstall deletes a log that does not lead to the newest snapshot. hashicorp/raft 1.7.3 does so after it has stored a
+// snapshot of the leader, but not after a crash or an error in between. It would then refuse the entries that follow.
+func completeInstall(s Storage, log hclog.Logger) error {
+	snaps, errList := s.List()
+	first, errFirst := s.FirstIndex()
+	last, errLast := s.LastIndex()
+	if err := errors.Join(errList, errFirst, errLast); err != nil || len(snaps) == 0 || last == 0 || first > snaps[0].Index {
+		return err
+	}
+	if last >= snaps[0].Index {
+		var l hraft.Log
+		if err := s.GetLog(snaps[0].Index, &l); err != nil || l.Term == snaps[0].Term {
+			return err
+		}
+	}
+	log.Warn("deleting a log that a snapshot of the leader has replaced", "last", last, "snapshot", snaps[0].Index)
+	return s.DeleteRange(first, last)
 }
 
 // Set implements hraft.StableStore.

@@ -103,10 +103,9 @@ func Open(c Config) (*Node, error) {
 	n.contact.losses, n.contact.linkLosses = linkLosses(c.Addr), func() string { return linkLosses(c.Addr) }
 	n.trans = newTransport(stream{Listener: c.Listener, addr: c.Addr, dial: c.Dial, peer: c.Peer}, &n.contact, hlog)
 	n.trans.where = c.Locate
-	own := &candidacy{self: c.Addr}
-	n.trans.own, d.watch.own, d.watch.early = own, own, n.trans.appendEarly
+	n.trans.stable, d.watch.early = &stable{StableStore: d, self: c.Addr}, n.trans.appendEarly
 	n.lead = newLead(n)
-	if n.raft, err = hraft.NewRaft(n.raftConfig(hlog), fsm{c.Replica, n.trans.committed}, d.log, lateStable{d, &d.closed, own}, d, n.trans); err != nil {
+	if n.raft, err = hraft.NewRaft(n.raftConfig(hlog), fsm{c.Replica, n.trans.committed}, d.log, n.trans.stable, d, n.trans); err != nil {
 		n.cancel()
 		n.lead.close()
 		n.trans.Close()
@@ -281,7 +280,7 @@ func (n *Node) Stats() Stats {
 		Applied: n.replica.Applied(), Snapshot: num("last_snapshot_index"),
 		LastWrite: time.Duration(n.disk.watch.last.Load()), Pending: n.pending.len(), LastContact: -1, Unfit: n.fitness.list(),
 		LeaderSilent: n.contact.overdue() > -contactTimeout/4, // two followers get the last heartbeat at different times
-		Stood:        n.trans.own.term.Load(),
+		Stood:        n.trans.stable.lastCandidacy().term,
 		Voting:       n.disk.value.runs(),
 		VoteTime:     n.disk.voteTime(),
 		SlowWrite:    max(n.disk.watch.recent.latest(), n.disk.watch.busy(time.Now())) > slowWrite,

@@ -50,9 +50,6 @@ func newPipeline(to hraft.ServerID, inner hraft.AppendPipeline, owner *transport
 func (p *pipeline) AppendEntries(req *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) (hraft.AppendFuture, error) {
 	p.turn <- struct{}{}
 	defer func() { <-p.turn }()
-	if !p.owner.own.leads(req.Term) {
-		return nil, errDeposed
-	}
 	select {
 	case <-p.closed: // the response to what was sent early may be lost
 		return nil, hraft.ErrPipelineShutdown

@@ -32,6 +32,10 @@ func (n *Node) probe(ctx context.Context) {
 			n.fail(fmt.Errorf("%w: entries were stored without their record: this master has to restart to read the true end of its log", de))
 			return
 		}
+		if de := w.falseMembers.Load(); de != nil && ctx.Err() == nil && n.disk.recordable() {
+			n.fail(fmt.Errorf("%w: a change of the masters was not stored: this master has to restart to read who they are", de))
+			return
+		}
 		if n.conf.Storage != nil {
 			continue
 		}

@@ -61,6 +61,20 @@ func (t *transport) receive(r receiver) {
 	}
 }
 
+// SetHeartbeatHandler implements hraft.Transport. Heartbeats of this master's term do not wait for raft's main loop, which
+// may be writing. Those of other terms do: see stable.
+func (t *transport) SetHeartbeatHandler(handle func(hraft.RPC)) {
+	t.NetworkTransport.SetHeartbeatHandler(func(rpc hraft.RPC) {
+		if t.stable.inTerm(rpc.Command.(*hraft.AppendEntriesRequest).Term, func() { handle(rpc) }) {
+			return
+		}
+		select {
+		case t.requests <- rpc:
+		case <-t.done:
+		}
+	})
+}
+
 // trim removes entries from an append that are applied here and no longer in the log, and limits the commit index to the
 // last entry that the append covers (Raft paper, figure 2).
 func (r receiver) trim(req *hraft.AppendEntriesRequest) {
@@ -113,7 +127,7 @@ func (t *transport) skipInstalled(rpc hraft.RPC, req *hraft.InstallSnapshotReque
 // their sender may have missed that request, has no other way to learn the term, and may be the only one that can win.
 func (t *transport) refuseRival(rpc hraft.RPC, req *hraft.RequestPreVoteRequest) hraft.RPC {
 	return t.amend(rpc, func(a *hraft.RPCResponse) {
-		if resp, ok := a.Response.(*hraft.RequestPreVoteResponse); ok && t.own.justBegan(req.Term) {
+		if resp, ok := a.Response.(*hraft.RequestPreVoteResponse); ok && t.stable.lastCandidacy().justBegan(req.Term) {
 			resp.Granted = false
 		}
 	})

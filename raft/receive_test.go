@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"syscall"
 	"testing"
 	"time"
 
@@ -19,38 +20,98 @@ import (
 // follower is a master whose leader, in term 5, is the test.
 type follower struct {
 	t      *testing.T
+	dir    string
 	node   *Node
 	sm     *tally
 	leader *transport
 	addr   hraft.ServerAddress
 }
 
-func newFollower(t *testing.T) *follower { return newFollowerWith(t, http.DefaultClient) }
+// newFollower starts one, with changes of its configuration.
+func newFollower(t *testing.T, changes ...func(*Config)) *follower {
+	f := &follower{t: t, dir: t.TempDir()}
+	own := listenLocally(t)
+	f.leader = newTransport(stream{Listener: own, addr: own.Addr().String(), dial: dialTCP}, new(contact), hclog.NewNullLogger())
+	f.start(changes...)
+	t.Cleanup(func() { f.leader.Close(); f.node.Close() })
+	return f
+}
 
-// newFollowerWith is newFollower with a client for its calls to other masters.
-func newFollowerWith(t *testing.T, client *http.Client) *follower {
-	dial := func(ctx context.Context, addr string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+// start opens the node, at a new address. It must not be open.
+func (f *follower) start(changes ...func(*Config)) {
+	f.t.Helper()
+	ln := listenLocally(f.t)
+	f.sm, f.addr = &tally{}, hraft.ServerAddress(ln.Addr().String())
+	c := Config{ID: "f", Addr: string(f.addr), Files: storage.Files{Dir: f.dir}, Replica: NewReplica(f.sm), Listener: ln, Dial: dialTCP,
+		Client: http.DefaultClient, Log: slog.New(slog.DiscardHandler)}
+	for _, change := range changes {
+		change(&c)
 	}
-	listen := func() net.Listener {
-		ln, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		return ln
+	node, err := Open(c)
+	if err != nil {
+		f.t.Fatal(err)
 	}
-	f := &follower{t: t, sm: &tally{}}
-	ln, own := listen(), listen()
-	f.addr = hraft.ServerAddress(ln.Addr().String())
-	var err error
-	f.node, err = Open(Config{ID: "f", Addr: string(f.addr), Files: storage.Files{Dir: t.TempDir()}, Replica: NewReplica(f.sm), Listener: ln, Dial: dial,
-		Client: client, Log: slog.New(slog.DiscardHandler)})
+	f.node = node
+}
+
+func (f *follower) restart() {
+	f.t.Helper()
+	if err := f.node.Close(); err != nil {
+		f.t.Fatal(err)
+	}
+	f.start()
+}
+
+func dialTCP(ctx context.Context, addr string) (net.Conn, error) {
+	return (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+}
+
+func listenLocally(t *testing.T) net.Listener {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.leader = newTransport(stream{Listener: own, addr: own.Addr().String(), dial: dial}, new(contact), hclog.NewNullLogger())
-	t.Cleanup(func() { f.leader.Close(); f.node.Close() })
-	return f
+	return ln
+}
+
+// hookedStore is the real storage, with a function that is called before each change, and may refuse it.
+type hookedStore struct {
+	*storage.Store
+	before func(change string) error
+}
+
+// withHook gives a follower a hookedStore. A change is "KEY=VALUE", "entries" or "delete".
+func withHook(t *testing.T, before func(change string) error) func(*Config) {
+	return func(c *Config) {
+		s, err := storage.Open(c.Files, hclog.NewNullLogger())
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Storage = hookedStore{s, before}
+	}
+}
+
+func (s hookedStore) do(change string, write func() error) error {
+	if err := s.before(change); err != nil {
+		return err
+	}
+	return write()
+}
+
+func (s hookedStore) Set(key, value []byte) error {
+	return s.do(fmt.Sprintf("%s=%s", key, value), func() error { return s.Store.Set(key, value) })
+}
+
+func (s hookedStore) SetUint64(key []byte, n uint64) error {
+	return s.do(fmt.Sprintf("%s=%d", key, n), func() error { return s.Store.SetUint64(key, n) })
+}
+
+func (s hookedStore) StoreLogs(logs []*hraft.Log) error {
+	return s.do("entries", func() error { return s.Store.StoreLogs(logs) })
+}
+
+func (s hookedStore) DeleteRange(low, high uint64) error {
+	return s.do("delete", func() error { return s.Store.DeleteRange(low, high) })
 }
 
 func (f *follower) header() hraft.RPCHeader {
@@ -125,6 +186,58 @@ func TestLateSnapshotRemovesNoEntries(t *testing.T) {
 	f.holds(20, 20)
 	f.install(30) // this one is needed
 	f.holds(30, 0)
+}
+
+// A master ends after it has stored a snapshot, and before it has deleted its log. The leader goes on after the snapshot.
+func TestInterruptedInstallIsCompleted(t *testing.T) {
+	for name, log := range map[string][]*hraft.Log{
+		"short log":               lines(1, 4, 5),
+		"log just before it":      lines(1, 9, 5),
+		"other entries up to it":  lines(1, 10, 2),
+		"other entries beyond it": lines(1, 20, 2),
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFollower(t, withHook(t, func(change string) error {
+				if change == "delete" {
+					return syscall.EIO
+				}
+				return nil
+			}))
+			f.append(0, 0, 0, log)
+			f.install(10)
+			f.restart()
+			f.install(10) // the answer was lost
+			if !f.append(10, 5, 12, lines(11, 12, 5)) {
+				t.Fatal("the entries after the snapshot were refused")
+			}
+			f.holds(12, 12)
+		})
+	}
+}
+
+// Entries after a master's own snapshot are acknowledged, and those before it spare others the snapshot.
+func TestStartKeepsALogThatFitsItsSnapshot(t *testing.T) {
+	for name, c := range map[string]struct{ installed, own, last uint64 }{
+		"snapshot in the middle":  {0, 6, 9},
+		"snapshot at the end":     {0, 9, 9},
+		"snapshot just before it": {5, 0, 9},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFollower(t)
+			f.install(max(c.installed, 1)) // for the members, which a snapshot needs
+			first := max(c.installed, 1) + 1
+			f.append(first-1, 5, c.own, lines(first, c.last, 5))
+			f.holds(max(c.installed, c.own), c.last)
+			if err := f.node.Snapshot(); err != nil {
+				t.Fatal(err)
+			}
+			f.restart()
+			f.holds(max(c.installed, c.own), c.last)
+			if got, err := f.node.disk.log.FirstIndex(); err != nil || got != first {
+				t.Errorf("the log begins at %d, want %d: %v", got, first, err)
+			}
+		})
+	}
 }
 
 // A leader whose snapshot was not needed sends entries from before the first one in this master's log.

@@ -3,9 +3,9 @@ package raft_test
 import (
 	"errors"
 	"os"
-	"sync/atomic"
-
 	"slices"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -99,5 +99,60 @@ func TestFailedRecordOfTheLogIsFoundAndRepaired(t *testing.T) {
 			}
 			rafttest.Eventually(t, "healthy master", func() bool { return len(m.Node.Stats().Unfit) == 0 && !m.Node.Behind() })
 		})
+	}
+}
+
+// noMembers is a store that refuses one change of the members.
+type noMembers struct {
+	*storage.Store
+	refuse *atomic.Bool
+}
+
+func (s noMembers) StoreLogs(logs []*hraft.Log) error {
+	if logs[0].Type == hraft.LogConfiguration && s.refuse.Swap(false) {
+		return syscall.ENOSPC
+	}
+	return s.Store.StoreLogs(logs)
+}
+
+// hashicorp/raft takes the members of an entry that it could not store, and keeps them. As a leader, that master would
+// count another majority than the others.
+func TestMembersThatWereNotStoredAreForgotten(t *testing.T) {
+	t.Parallel()
+	c := rafttest.New(t, 3)
+	var refuse atomic.Bool
+	for _, x := range c.Members {
+		x.Storage = func() (raft.Storage, error) {
+			s, err := storage.Open(storage.Files{Dir: x.Dir}, hclog.NewNullLogger())
+			return noMembers{s, &refuse}, err
+		}
+	}
+	c.Up()
+	rafttest.Put(t, c.Leader().Node, "before")
+	m, other := c.Leader(), c.Follower()
+	ended := make(chan error, 1)
+	go func() { ended <- m.Wait() }()
+	refuse.Store(true)
+	if err := m.Node.RemoveServer(t.Context(), other.ID); err == nil || refuse.Load() {
+		t.Fatalf("the change was not refused by the disk: %v", err)
+	}
+	last := rafttest.Put(t, other.Node, "after")
+	select {
+	case err := <-ended:
+		if !errors.Is(err, raft.ErrDisk) {
+			t.Errorf("ended with %v", err)
+		}
+		if at := m.Node.Replica().Applied(); at >= last {
+			t.Errorf("it has applied entry %d, and so takes its members for committed", at)
+		}
+		m.Stop(false)
+		m.Start()
+	case <-time.After(10 * time.Second):
+	}
+	if err := m.Node.WaitApplied(t.Context(), last); err != nil {
+		t.Fatal(err)
+	}
+	if servers, err := m.Node.Servers(); err != nil || len(servers) != 3 {
+		t.Errorf("its members are %v, those of the log are three: %v", servers, err)
 	}
 }

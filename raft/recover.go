@@ -45,7 +45,7 @@ func Inspect(c Config) (Position, error) {
 		return Position{}, err
 	}
 	p := Position{Last: found.Last, LastTerm: found.LastTerm, Commit: found.Snapshot.Index, Servers: servers(found.Members[0])}
-	if found.Snapshot.Index > p.Last {
+	if found.Snapshot.Index > p.Last || found.Snapshot.Term > p.LastTerm { // see completeInstall
 		p.Last, p.LastTerm = found.Snapshot.Index, found.Snapshot.Term
 	}
 	if !found.Found {
@@ -56,7 +56,7 @@ func Inspect(c Config) (Position, error) {
 		return p, err
 	}
 	defer d.close()
-	if p.Term, err = d.GetUint64([]byte("CurrentTerm")); err != nil {
+	if p.Term, err = d.GetUint64([]byte(keyTerm)); err != nil {
 		return p, err
 	}
 	return p, d.replay(c.Replica)
@@ -117,9 +117,9 @@ func Renew(c Config, term uint64) error {
 	if err != nil {
 		return err
 	}
-	old, err := d.GetUint64([]byte("CurrentTerm"))
+	old, err := d.GetUint64([]byte(keyTerm))
 	if err == nil && old < term {
-		err = d.SetUint64([]byte("CurrentTerm"), term)
+		err = d.SetUint64([]byte(keyTerm), term)
 	}
 	return errors.Join(err, d.close())
 }

@@ -117,7 +117,7 @@ type transport struct {
 	leaderSince time.Time
 
 	raft    atomic.Pointer[hraft.Raft] // nil until it has started
-	own     *candidacy
+	stable  *stable
 	contact *contact
 	grace   atomic.Int64           // see heartbeat; nanoseconds
 	where   func(id string) string // see Config.Locate
@@ -219,7 +219,7 @@ func (t *transport) deposed() bool {
 // replicates reports whether this node is the leader of a term, and the server one of its followers.
 func (t *transport) replicates(id hraft.ServerID, term uint64) bool {
 	r := t.raft.Load()
-	return r != nil && r.State() == hraft.Leader && t.own.leads(term) &&
+	return r != nil && r.State() == hraft.Leader && r.CurrentTerm() == term &&
 		slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s hraft.Server) bool { return s.ID == id })
 }
 
@@ -247,9 +247,6 @@ func (t *transport) vote(request func() error) error {
 
 // InstallSnapshot implements hraft.Transport.
 func (t *transport) InstallSnapshot(id hraft.ServerID, target hraft.ServerAddress, args *hraft.InstallSnapshotRequest, resp *hraft.InstallSnapshotResponse, data io.Reader) error {
-	if !t.own.leads(args.Term) {
-		return errDeposed
-	}
 	err := t.NetworkTransport.InstallSnapshot(id, t.at(id, target), args, resp, data)
 	if err != nil {
 		t.awaitReturn(id, args.Term)

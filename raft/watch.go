@@ -1,6 +1,7 @@
 package raft
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,8 +51,7 @@ var beforeWrite func(dir string)
 type diskLog struct {
 	hraft.LogStore
 	dir     string
-	early   func([]*hraft.Log) // gets the entries of this leader before they are written; nil: nothing
-	own     *candidacy
+	early   func([]*hraft.Log)        // gets the entries of this leader before they are written; nil: nothing
 	last    atomic.Int64              // duration of the last write in nanoseconds
 	since   atomic.Int64              // start of the write in progress, Unix nanoseconds, 0 if there is none
 	failure atomic.Pointer[DiskError] // of the last write
@@ -68,6 +68,7 @@ type diskLog struct {
 	// After one of these nothing is written any more.
 	deleteFailed atomic.Pointer[DiskError] // the end could not be deleted
 	falseFailure atomic.Pointer[DiskError] // raft got an error although the entries are stored
+	falseMembers atomic.Pointer[DiskError] // raft uses the members of an entry that is not stored
 }
 
 // lastError returns the error of the last write or probe, nil if it succeeded.
@@ -78,12 +79,9 @@ func (l *diskLog) lastError() *DiskError {
 	return l.probeFailure.Load()
 }
 
-// outOfSync returns the error since which raft and the store disagree about the last index, nil if they agree.
+// outOfSync returns the error since which raft and the store disagree about the last index or the members, nil if they agree.
 func (l *diskLog) outOfSync() *DiskError {
-	if de := l.deleteFailed.Load(); de != nil {
-		return de
-	}
-	return l.falseFailure.Load()
+	return cmp.Or(l.deleteFailed.Load(), l.falseFailure.Load(), l.falseMembers.Load())
 }
 
 // DeleteRange notes when the end of the log is deleted, to be replaced by other entries. If those cannot be stored,
@@ -114,18 +112,15 @@ func (l *diskLog) IsMonotonic() bool { return true }
 func (l *diskLog) StoreLog(log *hraft.Log) error { return l.StoreLogs([]*hraft.Log{log}) }
 
 // StoreLogs notes when it fails although the entries are stored, because their record could not be written. Raft then
-// assumes the last index before them, and what it stores next would not follow the last entry.
+// assumes the last index before them, and what it stores next would not follow the last entry. It also notes when a
+// leader cannot store a change of the members: raft makes it nevertheless, and no entry of the next leader undoes that.
 func (l *diskLog) StoreLogs(logs []*hraft.Log) error {
 	if de := l.outOfSync(); de != nil {
 		return de
 	}
-	if len(logs) > 0 && madeHere(logs[0]) {
-		if !l.own.leads(logs[0].Term) {
-			return errDeposed
-		}
-		if l.early != nil {
-			l.early(logs)
-		}
+	own := len(logs) > 0 && madeHere(logs[0])
+	if own && l.early != nil {
+		l.early(logs)
 	}
 	err := l.timed(&l.since, func() error { return l.LogStore.StoreLogs(logs) })
 	if err != nil {
@@ -134,6 +129,9 @@ func (l *diskLog) StoreLogs(logs []*hraft.Log) error {
 		if last, err := l.LastIndex(); err == nil && len(logs) > 0 && last >= logs[0].Index {
 			l.falseFailure.Store(de)
 			return de
+		}
+		if own && logs[0].Type == hraft.LogConfiguration {
+			l.falseMembers.Store(de)
 		}
 		l.replaceFailed.Store(l.replaceFailed.Load() || l.truncated.Load())
 		l.noSegment.Store(l.noSegment.Load() || errors.Is(err, storage.ErrSealed))
