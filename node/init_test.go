@@ -172,7 +172,7 @@ func TestLeaveRemovesEverything(t *testing.T) {
 	if _, err := trust.Init(c, founding); err != nil {
 		t.Fatal(err)
 	}
-	if err := Leave(c.Data, t.TempDir()); err != nil {
+	if err := leave(c.Data, t.TempDir(), keepKernel); err != nil {
 		t.Fatal(err)
 	}
 	if left, err := os.ReadDir(c.Data); err != nil || len(left) > 0 {

@@ -20,7 +20,10 @@ import (
 
 // Leave removes a node from this machine: its containers, mounts and secrets, and its data with
 // images and volumes. The node must have stopped. After an error it can be repeated.
-func Leave(data, run string) error {
+func Leave(data, run string) error { return leave(data, run, removeRules) }
+
+// leave is Leave. Tests replace resetKernel, which would affect any node of their machine.
+func leave(data, run string, resetKernel func() error) error {
 	lock, err := config.LockData(data)
 	if os.IsNotExist(err) {
 		return model.Errorf(model.CodeNotFound, "this machine is not part of a cluster").Because("there is no %s", data)
@@ -41,6 +44,19 @@ func Leave(data, run string) error {
 	if err := removeSecrets(secretDir(run)); err != nil {
 		return err
 	}
+	if err := resetKernel(); err != nil {
+		return err
+	}
+	// The configuration goes first: a half-removed node must not start.
+	path, second, _ := config.Config{Data: data}.Twice(config.File)
+	if err := durable.RemoveTwice(path, second); err != nil {
+		return err
+	}
+	return removeData(data)
+}
+
+// removeRules removes a node's rules of the packet filter, and the route and the cgroup that they need.
+func removeRules() error {
 	if there, _ := network.HostPortsFiltered(); there { // a kernel without nftables has none
 		if err := network.RemoveHostPortFilter(); err != nil {
 			return err
@@ -53,16 +69,9 @@ func Leave(data, run string) error {
 		return err
 	}
 	if rules, route, _ := network.ClusterIPsApplied(); rules || route {
-		if err := network.RemoveClusterIPs(); err != nil {
-			return err
-		}
+		return network.RemoveClusterIPs()
 	}
-	// The configuration goes first: a half-removed node must not start.
-	path, second, _ := config.Config{Data: data}.Twice(config.File)
-	if err := durable.RemoveTwice(path, second); err != nil {
-		return err
-	}
-	return removeData(data)
+	return nil
 }
 
 // endContainers ends the containers of the embedded runtime, which keep running when the

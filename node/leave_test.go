@@ -12,6 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+func keepKernel() error { return nil }
+
 func TestLeaveUnmountsBeforeItRemoves(t *testing.T) {
 	needs.Root(t)
 	shared, data := t.TempDir(), filepath.Join(t.TempDir(), "link") // as to a larger disk
@@ -47,7 +49,7 @@ func TestLeaveRefusesWhileTheNodeRuns(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(data, "kept"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if Leave(data, t.TempDir()) == nil {
+	if leave(data, t.TempDir(), keepKernel) == nil {
 		t.Error("left under a running node")
 	}
 	if _, err := os.Stat(filepath.Join(data, "kept")); err != nil {
@@ -69,7 +71,7 @@ func TestLeaveRemovesSecrets(t *testing.T) {
 			task := filepath.Join(dir, "web-1")
 			err = errors.Join(err, os.Mkdir(task, 0o755), os.WriteFile(filepath.Join(task, "db"), []byte("s3cret"), 0o444))
 			mounted, openErr := os.OpenRoot(task) // like a container of Docker, which stays
-			if err := errors.Join(err, openErr, Leave(t.TempDir(), run)); err != nil {
+			if err := errors.Join(err, openErr, leave(t.TempDir(), run, keepKernel)); err != nil {
 				t.Fatal(err)
 			}
 			defer mounted.Close()
