@@ -68,6 +68,10 @@ func TestHostPortsAreOpenOnlyToAllowedNetworks(t *testing.T) {
 	here := netip.MustParsePrefix("10.99.8.1/24")
 	node := runtimetest.NewOutside(t, here, netip.MustParsePrefix("10.99.8.2/24"))
 	stranger := runtimetest.NewOutside(t, netip.MustParsePrefix("10.99.9.1/24"), netip.MustParsePrefix("10.99.9.2/24"))
+	// In this namespace. The kernel would refuse only six datagrams of an address, and then one a second.
+	if err := os.WriteFile("/proc/sys/net/ipv4/icmp_ratemask", []byte("0"), 0); err != nil {
+		t.Fatal(err)
+	}
 	port, other := listenAll(t), listenAll(t)
 	at := func(p uint16) string { return netip.AddrPortFrom(here.Addr(), p).String() }
 	try := func(o *runtimetest.Outside, network string, p uint16) error {
