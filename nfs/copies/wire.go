@@ -193,8 +193,11 @@ func (y *Copy) Receive(c io.ReadWriteCloser) error {
 		}
 	}
 	err := y.receive(c)
-	if errors.Is(err, syscall.ENOSPC) {
+	// After a failed fsync the next attempt would find data that is only in the page cache, and never write it.
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EIO) {
 		err = errors.Join(err, os.RemoveAll(y.beside(".new-")))
+	}
+	if errors.Is(err, syscall.ENOSPC) {
 		wait := fullTime
 		if time.Since(y.retry) > fullTime {
 			wait = firstFullTime
@@ -243,10 +246,7 @@ func (y *Copy) receive(c io.ReadWriteCloser) (err error) {
 		return err
 	}
 	data := &assembly{old: filepath.Join(y.dir, "store"), made: filepath.Join(made, "store")}
-	defer func() {
-		_ = data.finish() // after an error, which is returned
-		err = errors.Join(y.backlog.drain(), err)
-	}()
+	defer func() { err = errors.Join(y.backlog.drain(), err, data.finish()) }()
 	for {
 		kind, err := r.ReadByte()
 		if err == nil && kind != recordsMessage {
@@ -301,12 +301,17 @@ func (y *Copy) replace(made string) error {
 	if err == nil {
 		old = made
 	} else if err = os.Rename(y.dir, old); err == nil || errors.Is(err, os.ErrNotExist) {
-		err = os.Rename(made, y.dir)
+		if err = os.Rename(made, y.dir); err != nil {
+			_ = os.Rename(old, y.dir) // there may be none
+		}
 	}
 	if err == nil {
 		err = durable.SyncDir(filepath.Dir(y.dir))
 	}
-	return errors.Join(err, os.RemoveAll(old), y.open())
+	if err == nil {
+		err = os.RemoveAll(old)
+	}
+	return errors.Join(err, y.open())
 }
 
 func receivePart(r io.Reader, dir string) error {

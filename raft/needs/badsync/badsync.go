@@ -1,4 +1,4 @@
-// Package badsync gives tests a file system on which fsync(2) fails.
+// Package badsync gives tests a file system on which fsync(2) or rename(2) fails.
 package badsync
 
 import (
@@ -15,6 +15,15 @@ import (
 // It needs root, and is removed with the test.
 func Mount(t testing.TB, files, dirs syscall.Errno) (dir string) {
 	t.Helper()
+	return MountFunc(t, func(call string) syscall.Errno {
+		return map[string]syscall.Errno{"fsync": files, "fsyncdir": dirs}[call]
+	})
+}
+
+// MountFunc is Mount with a function that gives the error of each call: "fsync", "fsyncdir", or "rename " and the old name.
+// It must be safe for concurrent use.
+func MountFunc(t testing.TB, fail func(call string) syscall.Errno) (dir string) {
+	t.Helper()
 	needs.Root(t)
 	needs.Device(t, "/dev/fuse")
 	root, err := fs.NewLoopbackRoot(t.TempDir())
@@ -22,7 +31,7 @@ func Mount(t testing.TB, files, dirs syscall.Errno) (dir string) {
 		t.Fatal(err)
 	}
 	dir = t.TempDir()
-	server, err := fuse.NewServer(syncs{fs.NewNodeFS(root, &fs.Options{}), files, dirs}, dir, &fuse.MountOptions{DirectMountStrict: true})
+	server, err := fuse.NewServer(faults{fs.NewNodeFS(root, &fs.Options{}), fail}, dir, &fuse.MountOptions{DirectMountStrict: true})
 	if err != nil {
 		t.Fatal("mount by FUSE:", err)
 	}
@@ -38,10 +47,22 @@ func Mount(t testing.TB, files, dirs syscall.Errno) (dir string) {
 	return dir
 }
 
-type syncs struct {
+type faults struct {
 	fuse.RawFileSystem
-	files, dirs syscall.Errno
+	fail func(call string) syscall.Errno
 }
 
-func (s syncs) Fsync(<-chan struct{}, *fuse.FsyncIn) fuse.Status    { return fuse.Status(s.files) }
-func (s syncs) FsyncDir(<-chan struct{}, *fuse.FsyncIn) fuse.Status { return fuse.Status(s.dirs) }
+func (f faults) Fsync(<-chan struct{}, *fuse.FsyncIn) fuse.Status {
+	return fuse.Status(f.fail("fsync"))
+}
+
+func (f faults) FsyncDir(<-chan struct{}, *fuse.FsyncIn) fuse.Status {
+	return fuse.Status(f.fail("fsyncdir"))
+}
+
+func (f faults) Rename(cancel <-chan struct{}, in *fuse.RenameIn, from, to string) fuse.Status {
+	if errno := f.fail("rename " + from); errno != 0 {
+		return fuse.Status(errno)
+	}
+	return f.RawFileSystem.Rename(cancel, in, from, to)
+}
