@@ -2,6 +2,7 @@ package store
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -182,6 +183,24 @@ func TestNextSegmentIsNotDurable(t *testing.T) {
 	}
 	if err := v.Checkpoint(); err == nil || v.Err() == nil {
 		t.Errorf("the volume goes on after %v", err)
+	}
+}
+
+// So it is if that file cannot be opened. Without a file, as on a full disk, the previous segment goes on.
+func TestNextSegmentCannotBeOpened(t *testing.T) {
+	for _, named := range []bool{true, false} {
+		v := open(t, t.TempDir(), Options{})
+		create(t, v, "f")
+		v.wal.open = func(path string) (syncFile, error) {
+			if named {
+				return nil, errors.Join(os.WriteFile(path, nil, 0o600), syscall.EMFILE)
+			}
+			return nil, syscall.ENOSPC
+		}
+		if _, err := v.wal.rotate(); err == nil || (v.Err() != nil) != named {
+			t.Errorf("with a file: %v; the volume's error is %v after %v", named, v.Err(), err)
+		}
+		crash(v)
 	}
 }
 

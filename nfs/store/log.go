@@ -124,16 +124,21 @@ func newWAL(dir string, next, epoch uint64, open func(string) (syncFile, error))
 	return w, err
 }
 
+// startSegment stops the log after an error, unless no file has the name of the new segment. The previous one cannot go on
+// then: a replay may end it where this one begins.
 func (w *wal) startSegment(first uint64) (syncFile, error) {
-	f, err := w.open(segmentPath(w.dir, first))
-	if err != nil {
+	path := segmentPath(w.dir, first)
+	f, err := w.open(path)
+	if err == nil {
+		if err = durable.SyncDir(w.dir); err == nil {
+			return f, nil
+		}
+		err = errors.Join(err, f.Close())
+	} else if _, named := os.Lstat(path); errors.Is(named, os.ErrNotExist) {
 		return nil, err
 	}
-	if err := durable.SyncDir(w.dir); err != nil { // the previous segment cannot go on: a replay may end it where this one begins
-		w.fail(fmt.Errorf("%w: begin a log segment: %w", ErrFailed, err))
-		return nil, errors.Join(err, f.Close())
-	}
-	return f, nil
+	w.fail(fmt.Errorf("%w: begin a log segment: %w", ErrFailed, err))
+	return nil, err
 }
 
 // append assigns r its LSN and queues it. The caller serializes append and Table.Apply.

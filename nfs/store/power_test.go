@@ -3,6 +3,7 @@ package store
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -199,4 +200,51 @@ func writeBack(dir string) error {
 		}
 		return nil
 	})
+}
+
+// A killed process leaves a record in the page cache. The power fails during its replay, when the kernel has written the data.
+func TestPowerCutDuringAReplay(t *testing.T) {
+	disk := needs.NewPoweredDisk(t, 256<<20)
+	dir := filepath.Join(disk.Dir, "v")
+	v := open(t, dir, Options{})
+	const size = 512 << 10
+	ino := create(t, v, "f")
+	put(t, v, ino, 0, bytes.Repeat([]byte{1}, size))
+	if err := errors.Join(v.Checkpoint(), durable.SyncFS(dir)); err != nil {
+		t.Fatal(err)
+	}
+	v.delegated = true // without a record, which would make the segment longer, and sync that
+	if _, err := v.Write(ino, 0, bytes.Repeat([]byte{2}, size), false, Origin{}); err != nil {
+		t.Fatal(err)
+	}
+	v.FlushEarly()
+	crash(v)
+
+	table, err := readSnapshot(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	v = &Volume{dir: dir, files: newFiles(dir), Tree: Tree{t: table}}
+	cut := errors.New("power cut")
+	_, err = replay(dir, table.lsn, func(r *Record) error {
+		if err := v.redo(r, false); err != nil || r.Op != OpWrite {
+			return err
+		}
+		f, err := os.Open(v.files.path(ino))
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		defer disk.Cut()
+		return cmp.Or(unix.SyncFileRange(int(f.Fd()), 0, size, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT), cut)
+	})
+	if v.files.close(); !errors.Is(err, cut) {
+		t.Fatal(err)
+	}
+	disk.Restart()
+	v = open(t, dir, Options{})
+	defer v.Close()
+	if _, _, _, err := v.Read(ino, 0, make([]byte, size)); err != nil {
+		t.Error(err)
+	}
 }

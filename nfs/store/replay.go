@@ -157,11 +157,14 @@ func readSegment(s segment, apply func(*Record) error) (end int64, err error) {
 		return 0, err
 	}
 	defer f.Close()
+	if err := f.Sync(); err != nil { // a killed process may have left the records in the page cache
+		return 0, err
+	}
 	r := bufio.NewReaderSize(f, 1<<20)
 	for {
 		body, err := readFrame(r)
 		if err == io.EOF {
-			return end, f.Sync() // from now on they count as durable
+			return end, nil
 		}
 		if err != nil {
 			return end, err

@@ -313,8 +313,8 @@ func (v *Volume) emptyTrash(ctx context.Context) {
 // is acknowledged. The next start recovers from the log on disk.
 func (v *Volume) fail(err error) error {
 	err = fmt.Errorf("%w: %w", ErrFailed, err)
-	v.o.Log.Error("volume stopped on this node; appliance doctor says whether anything has to be done", "dir", v.dir, "err", err)
 	v.wal.fail(err)
+	v.o.Log.Error("volume stopped on this node; appliance doctor says whether anything has to be done", "dir", v.dir, "err", err)
 	return err
 }
 
