@@ -21,7 +21,7 @@ const (
 )
 
 // Recovered says which generation the cluster has; 0 if that is not known. It must be called before volumes are used. If
-// it has grown, a copy is put aside before another node's primary changes it, or it is removed.
+// it may have grown, a copy is put aside before another node's primary changes it, or it is removed.
 func (s *Server) Recovered(generation uint64) error {
 	file := filepath.Join(s.dir, generationFile)
 	text, _ := os.ReadFile(file) // missing at first
@@ -29,11 +29,12 @@ func (s *Server) Recovered(generation uint64) error {
 	if generation <= last {
 		return nil
 	}
-	if last == 0 {
+	volumes := s.Volumes()
+	if generation == 1 || last == 0 && len(volumes) == 0 {
 		_ = durable.Write(file, strconv.AppendUint(nil, generation, 10)) // a node must start with a full disk, too
 		return nil
 	}
-	for _, name := range s.Volumes() {
+	for _, name := range volumes {
 		if err := durable.Write(filepath.Join(s.dir, earlierPrefix+name), nil); err != nil {
 			return err
 		}

@@ -117,7 +117,7 @@ func Open(dir string, o Options) (*Server, error) {
 	s := &Server{dir: dir, o: o, ex: map[string]*export{}, bad: map[string]error{}, places: map[string]*place{}}
 	for _, e := range entries {
 		if !volumeName.MatchString(e.Name()) {
-			if strings.HasPrefix(e.Name(), newPrefix) || strings.HasPrefix(e.Name(), oldPrefix) {
+			if strings.HasPrefix(e.Name(), newPrefix) || strings.HasPrefix(e.Name(), oldPrefix) || strings.HasPrefix(e.Name(), gonePrefix) {
 				_ = os.RemoveAll(filepath.Join(dir, e.Name())) // else at the next start
 			}
 			continue // partly created or removed
@@ -201,7 +201,7 @@ func (s *Server) RemoveVolume(name string) (freed uint64, err error) {
 	if err := s.settle(name, p, false); err != nil {
 		return 0, err
 	}
-	dir, gone := filepath.Join(s.dir, name), filepath.Join(s.dir, ".gone-"+name)
+	dir, gone := filepath.Join(s.dir, name), filepath.Join(s.dir, gonePrefix+name)
 	for _, d := range []string{dir, gone, filepath.Join(s.dir, newPrefix+name), filepath.Join(s.dir, oldPrefix+name)} {
 		n, err := DiskUse(d)
 		if err == nil && d != dir { // it is left from an interrupted removal or copy

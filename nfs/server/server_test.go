@@ -358,6 +358,40 @@ func TestRemoveVolume(t *testing.T) {
 	}
 }
 
+func TestStartDeletesWhatWasInterrupted(t *testing.T) {
+	dir := t.TempDir()
+	for _, left := range []string{".gone-v", ".new-v", ".old-v"} {
+		if err := os.MkdirAll(filepath.Join(dir, left, "store"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s, err := Open(dir, Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
+		t.Errorf("still there: %v, %v", left, err)
+	}
+}
+
+// A master has started on a full disk, and the next start is the one after a recovery.
+func TestRecoveryIsNoticedWithoutTheEarlierGeneration(t *testing.T) {
+	for generation, marked := range map[uint64]bool{1: false, 2: true} {
+		dir := t.TempDir()
+		s, err := Open(dir, Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(s.CreateVolume("v", VolumeOptions{}), s.Recovered(generation), s.Close()); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := os.Stat(filepath.Join(dir, earlierPrefix+"v")); (err == nil) != marked {
+			t.Errorf("generation %d: %v", generation, err)
+		}
+	}
+}
+
 func TestRemoveDamagedVolume(t *testing.T) {
 	r := newRig(t)
 	if err := r.server().Close(); err != nil {

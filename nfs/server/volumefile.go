@@ -56,11 +56,12 @@ func sumOfJSON(b []byte) (uint32, error) {
 	return max(1, crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli))), err
 }
 
-// Unfinished directories, which the next start deletes: of a volume that is being created or copied, and
-// of a copy that is being replaced.
+// Unfinished directories, which the next start deletes: of a volume that is being created or copied, of a
+// copy that is being replaced, and of a volume that is being removed.
 const (
-	newPrefix = ".new-"
-	oldPrefix = ".old-"
+	newPrefix  = ".new-"
+	oldPrefix  = ".old-"
+	gonePrefix = ".gone-"
 )
 
 // create atomically creates the directory dir with its volume.json and an empty store.
