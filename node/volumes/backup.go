@@ -185,7 +185,7 @@ func (v *Service) finishRestore(r *server.Restored, identity string) error {
 func (v *Service) findOrphans() {
 	found, _ := os.ReadDir(v.unlisted()) // an error means that nothing was ever restored
 	for _, e := range found {
-		v.orphans.Store(e.Name(), time.Now().Add(sweepEvery))
+		v.orphans.Store(e.Name(), time.Now().Add(unsureTime))
 	}
 }
 

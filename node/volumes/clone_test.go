@@ -235,7 +235,7 @@ func TestUnwantedPartOfACopyIsDeleted(t *testing.T) {
 func TestRestoreThatCrashedLeavesNoVolume(t *testing.T) {
 	c, v := singleMaster(t)
 	made := map[string]model.Volume{}
-	for _, name := range []string{"listed", "used", "orphan"} {
+	for _, name := range []string{"listed", "late", "used", "orphan"} {
 		vol, err := v.duplicate(t.Context(), state.Volumes.Get(c.Store.Snapshot(), "data"), name)
 		if made[name] = vol; err != nil {
 			t.Fatal(err)
@@ -244,7 +244,9 @@ func TestRestoreThatCrashedLeavesNoVolume(t *testing.T) {
 	c.Must(&command.PutVolume{Volume: made["listed"]})
 	v.remember("used@" + made["used"].ID) // a recovery has lost its row
 	v.findOrphans()
-	v.deleteOrphans(t.Context(), time.Now().Add(sweepEvery))
+	v.deleteOrphans(t.Context(), time.Now().Add(unsureTime-time.Minute))
+	c.Must(&command.PutVolume{Volume: made["late"]}) // the previous process has proposed it
+	v.deleteOrphans(t.Context(), time.Now().Add(unsureTime))
 	if left, _ := os.ReadDir(v.unlisted()); len(left) > 0 {
 		t.Error("left:", left)
 	}
