@@ -48,7 +48,7 @@ func openDisk(c Config, log hclog.Logger) (*disk, error) {
 	}
 	d := &disk{Storage: s, watch: &diskLog{LogStore: s, dir: c.Dir}}
 	var err error
-	if err = completeInstall(s, log); err == nil {
+	if err = errors.Join(completeInstall(s, log), undoBootstrap(s)); err == nil {
 		d.log, err = hraft.NewLogCache(logCache, d.watch)
 	}
 	if err != nil {
@@ -58,23 +58,11 @@ func openDisk(c Config, log hclog.Logger) (*disk, error) {
 	return d, nil
 }
 
-// completeInstall deletes a log that does not lead to the newest snapshot. hashicorp/raft 1.7.3 does so after it has stored a
-// snapshot of the leader, but not after a crash or an error in between. It would then refuse the entries that follow.
-func completeInstall(s Storage, log hclog.Logger) error {
-	snaps, errList := s.List()
-	first, errFirst := s.FirstIndex()
-	last, errLast := s.LastIndex()
-	if err := errors.Join(errList, errFirst, errLast); err != nil || len(snaps) == 0 || last == 0 || first > snaps[0].Index {
-		return err
-	}
-	if last >= snaps[0].Index {
-		var l hraft.Log
-		if err := s.GetLog(snaps[0].Index, &l); err != nil || l.Term == snaps[0].Term {
-			return err
-		}
-	}
-	log.Warn("deleting a log that a snapshot of the leader has replaced", "last", last, "snapshot", snaps[0].Index)
-	return s.DeleteRange(first, last)
+// List implements hraft.SnapshotStore, with only the newest snapshot. If raft could not read that, it would take the one
+// before, also without the entries in between.
+func (d *disk) List() ([]*hraft.SnapshotMeta, error) {
+	all, err := d.Storage.List()
+	return all[:min(1, len(all))], err
 }
 
 // Set implements hraft.StableStore.

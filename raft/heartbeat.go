@@ -153,6 +153,9 @@ func (t *transport) hurry(term uint64, servers []Server, most int) (n int) {
 
 // append sends an AppendEntries request and notes when it was sent if it is answered.
 func (t *transport) append(id hraft.ServerID, target hraft.ServerAddress, args *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) error {
+	if t.isOver(args.Term) {
+		return errDeposed
+	}
 	sent := time.Now()
 	err := t.NetworkTransport.AppendEntries(id, t.at(id, target), args, resp)
 	if err == nil {

@@ -50,6 +50,9 @@ func newPipeline(to hraft.ServerID, inner hraft.AppendPipeline, owner *transport
 func (p *pipeline) AppendEntries(req *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) (hraft.AppendFuture, error) {
 	p.turn <- struct{}{}
 	defer func() { <-p.turn }()
+	if p.owner.isOver(req.Term) {
+		return nil, errDeposed
+	}
 	select {
 	case <-p.closed: // the response to what was sent early may be lost
 		return nil, hraft.ErrPipelineShutdown
@@ -126,7 +129,9 @@ func (p *pipeline) pass() {
 		select {
 		case f := <-p.AppendPipeline.Consumer():
 			p.unanswered.Add(-1)
-			p.owner.noteAnswer(p.to, f.Start(), f.Request(), f.Response())
+			if f.Error() == nil {
+				p.owner.noteAnswer(p.to, f.Start(), f.Request(), f.Response())
+			}
 			known := f
 			if c, own := p.own.LoadAndDelete(f.Request()); own {
 				known = c.(*claim).join(nil, f)

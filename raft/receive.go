@@ -12,7 +12,8 @@ import (
 //   - A late snapshot of the same term replaces newer entries, which this master has acknowledged. Here it is answered
 //     as installed, since all of it is in the log or applied.
 //   - An append that begins before the first entry of the log is refused, also if a snapshot covers the missing
-//     entries. The leader would then send an older snapshot again and again.
+//     entries. The leader would then send an older snapshot again and again. So may one that follows the snapshot. One that
+//     begins with entry 1 is stored in the empty log, with the members of that time.
 //   - The commit index of an append is applied to the whole log, also to entries after those that the append has
 //     compared.
 //   - A vote is refused to a candidate that is no voter in the configuration of this master. But if the candidate has a
@@ -38,22 +39,25 @@ func (t *transport) receive(r receiver) {
 	for {
 		select {
 		case rpc := <-t.NetworkTransport.Consumer():
+			var installed <-chan struct{}
 			switch req := rpc.Command.(type) {
 			case *hraft.AppendEntriesRequest:
 				markReceived(req.Entries)
 				r.trim(req)
 			case *hraft.InstallSnapshotRequest:
-				rpc = t.skipInstalled(rpc, req, r)
+				rpc, installed = t.skipInstalled(rpc, req, r)
 			case *hraft.RequestVoteRequest:
 				r.acceptCandidate(&req.RPCHeader, req.LastLogIndex)
 			case *hraft.RequestPreVoteRequest:
 				r.acceptCandidate(&req.RPCHeader, req.LastLogIndex)
 				rpc = t.refuseRival(rpc, req)
 			}
-			select {
-			case t.requests <- rpc:
-			case <-t.done:
-				return
+			t.hand(rpc)
+			if installed != nil { // the next append must be compared with the state after it
+				select {
+				case <-installed:
+				case <-t.done:
+				}
 			}
 		case <-t.done:
 			return
@@ -65,14 +69,18 @@ func (t *transport) receive(r receiver) {
 // may be writing. Those of other terms do: see stable.
 func (t *transport) SetHeartbeatHandler(handle func(hraft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(func(rpc hraft.RPC) {
-		if t.stable.inTerm(rpc.Command.(*hraft.AppendEntriesRequest).Term, func() { handle(rpc) }) {
-			return
-		}
-		select {
-		case t.requests <- rpc:
-		case <-t.done:
+		if !t.stable.inTerm(rpc.Command.(*hraft.AppendEntriesRequest).Term, func() { handle(rpc) }) {
+			t.hand(rpc)
 		}
 	})
+}
+
+// hand returns when raft's main loop has taken a request, or the transport is closed.
+func (t *transport) hand(rpc hraft.RPC) {
+	select {
+	case t.requests <- rpc:
+	case <-t.done:
+	}
 }
 
 // trim removes entries from an append that are applied here and no longer in the log, and limits the commit index to the
@@ -84,10 +92,10 @@ func (r receiver) trim(req *hraft.AppendEntriesRequest) {
 	}
 	req.LeaderCommitIndex = min(req.LeaderCommitIndex, end)
 	applied := r.raft.AppliedIndex()
-	if req.PrevLogEntry == 0 || req.PrevLogEntry >= applied {
+	if applied == 0 || req.PrevLogEntry > applied {
 		return
 	}
-	if first, err := r.log.FirstIndex(); err != nil || first != 0 && first <= req.PrevLogEntry {
+	if first, err := r.log.FirstIndex(); err != nil || first != 0 && first <= max(req.PrevLogEntry, 1) {
 		return
 	}
 	req.PrevLogEntry, req.PrevLogTerm = 0, 0 // the next entry follows the last applied one: there is nothing to compare
@@ -113,14 +121,16 @@ func (r receiver) acceptCandidate(h *hraft.RPCHeader, last uint64) {
 }
 
 // skipInstalled answers a snapshot that is not needed as installed. That is decided when raft begins to read it: the
-// requests before it have been processed then, and its term has been checked.
-func (t *transport) skipInstalled(rpc hraft.RPC, req *hraft.InstallSnapshotRequest, r receiver) hraft.RPC {
+// requests before it have been processed then, and its term has been checked. The channel is closed when raft has answered.
+func (t *transport) skipInstalled(rpc hraft.RPC, req *hraft.InstallSnapshotRequest, r receiver) (hraft.RPC, <-chan struct{}) {
+	answered := make(chan struct{})
 	rpc.Reader = &snapshotReader{Reader: rpc.Reader, installed: func() bool { return r.installed(req) }}
 	return t.amend(rpc, func(a *hraft.RPCResponse) {
 		if resp, ok := a.Response.(*hraft.InstallSnapshotResponse); ok && errors.Is(a.Error, errInstalled) {
 			resp.Success, a.Error = true, nil
 		}
-	})
+		close(answered)
+	}), answered
 }
 
 // refuseRival refuses a pre-vote for a term in which this node has just begun to ask for votes. Later ones are granted:

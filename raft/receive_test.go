@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
-	"syscall"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/raft/storage"
@@ -40,6 +42,14 @@ func newFollower(t *testing.T, changes ...func(*Config)) *follower {
 // start opens the node, at a new address. It must not be open.
 func (f *follower) start(changes ...func(*Config)) {
 	f.t.Helper()
+	node, err := Open(f.config(changes...))
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	f.node = node
+}
+
+func (f *follower) config(changes ...func(*Config)) Config {
 	ln := listenLocally(f.t)
 	f.sm, f.addr = &tally{}, hraft.ServerAddress(ln.Addr().String())
 	c := Config{ID: "f", Addr: string(f.addr), Files: storage.Files{Dir: f.dir}, Replica: NewReplica(f.sm), Listener: ln, Dial: dialTCP,
@@ -47,11 +57,7 @@ func (f *follower) start(changes ...func(*Config)) {
 	for _, change := range changes {
 		change(&c)
 	}
-	node, err := Open(c)
-	if err != nil {
-		f.t.Fatal(err)
-	}
-	f.node = node
+	return c
 }
 
 func (f *follower) restart() {
@@ -80,7 +86,7 @@ type hookedStore struct {
 	before func(change string) error
 }
 
-// withHook gives a follower a hookedStore. A change is "KEY=VALUE", "entries" or "delete".
+// withHook gives a follower a hookedStore. A change is "KEY=VALUE", "entries", "delete" or "snapshot".
 func withHook(t *testing.T, before func(change string) error) func(*Config) {
 	return func(c *Config) {
 		s, err := storage.Open(c.Files, hclog.NewNullLogger())
@@ -114,6 +120,13 @@ func (s hookedStore) DeleteRange(low, high uint64) error {
 	return s.do("delete", func() error { return s.Store.DeleteRange(low, high) })
 }
 
+func (s hookedStore) Create(v hraft.SnapshotVersion, index, term uint64, c hraft.Configuration, at uint64, t hraft.Transport) (hraft.SnapshotSink, error) {
+	if err := s.before("snapshot"); err != nil {
+		return nil, err
+	}
+	return s.Store.Create(v, index, term, c, at, t)
+}
+
 func (f *follower) header() hraft.RPCHeader {
 	return hraft.RPCHeader{ProtocolVersion: hraft.ProtocolVersionMax, ID: []byte("l"), Addr: []byte(f.leader.LocalAddr())}
 }
@@ -136,8 +149,8 @@ func (f *follower) append(prev, prevTerm, commit uint64, entries []*hraft.Log) b
 	return resp.Success
 }
 
-// install sends a snapshot of the lines up to last.
-func (f *follower) install(last uint64) {
+// snapshot returns one of the lines up to last.
+func (f *follower) snapshot(last uint64) (*hraft.InstallSnapshotRequest, io.Reader) {
 	f.t.Helper()
 	r := NewReplica(&tally{})
 	for _, l := range lines(1, last, 5) {
@@ -150,9 +163,16 @@ func (f *follower) install(last uint64) {
 	var b bytes.Buffer
 	snap.WriteTo(&b)
 	conf := hraft.Configuration{Servers: []hraft.Server{{ID: "l", Address: f.leader.LocalAddr()}, {ID: "f", Address: f.addr}}}
+	return &hraft.InstallSnapshotRequest{RPCHeader: f.header(), SnapshotVersion: hraft.SnapshotVersionMax, Term: 5,
+		LastLogIndex: last, LastLogTerm: 5, Size: int64(b.Len()), Configuration: hraft.EncodeConfiguration(conf), ConfigurationIndex: 1}, &b
+}
+
+// install sends a snapshot of the lines up to last.
+func (f *follower) install(last uint64) {
+	f.t.Helper()
+	req, data := f.snapshot(last)
 	var resp hraft.InstallSnapshotResponse
-	if err := f.leader.InstallSnapshot("f", f.addr, &hraft.InstallSnapshotRequest{RPCHeader: f.header(), SnapshotVersion: hraft.SnapshotVersionMax, Term: 5,
-		LastLogIndex: last, LastLogTerm: 5, Size: int64(b.Len()), Configuration: hraft.EncodeConfiguration(conf), ConfigurationIndex: 1}, &resp, &b); err != nil || !resp.Success {
+	if err := f.leader.InstallSnapshot("f", f.addr, req, &resp, data); err != nil || !resp.Success {
 		f.t.Fatalf("install up to %d: %+v, %v", last, resp, err)
 	}
 }
@@ -188,56 +208,112 @@ func TestLateSnapshotRemovesNoEntries(t *testing.T) {
 	f.holds(30, 0)
 }
 
-// A master ends after it has stored a snapshot, and before it has deleted its log. The leader goes on after the snapshot.
-func TestInterruptedInstallIsCompleted(t *testing.T) {
-	for name, log := range map[string][]*hraft.Log{
-		"short log":               lines(1, 4, 5),
-		"log just before it":      lines(1, 9, 5),
-		"other entries up to it":  lines(1, 10, 2),
-		"other entries beyond it": lines(1, 20, 2),
+// After a snapshot of the leader, raft's last entry, its last snapshot or the log may not be what the next append expects.
+func TestEntriesAfterASnapshotAreAccepted(t *testing.T) {
+	firstAppend := func(f *follower) {
+		founder := hraft.Configuration{Servers: []hraft.Server{{ID: "founder", Address: "elsewhere"}}}
+		f.append(0, 0, 4, append([]*hraft.Log{{Index: 1, Term: 1, Type: hraft.LogConfiguration, Data: hraft.EncodeConfiguration(founder)}}, lines(2, 4, 5)...))
+	}
+	// during runs first until it creates a snapshot, and then second, which may have to wait for it.
+	type during func(first, second func())
+	for name, install := range map[string]func(*follower, during){
+		"other entries end at the snapshot": func(f *follower, _ during) { f.append(0, 0, 0, lines(1, 10, 2)); f.install(10) },
+		"the first append comes late":       func(f *follower, _ during) { f.install(10); firstAppend(f) },
+		"the first append comes meanwhile":  func(f *follower, d during) { d(func() { f.install(10) }, func() { firstAppend(f) }) },
+		"a later append comes meanwhile": func(f *follower, d during) {
+			f.install(2)
+			d(func() { f.install(10) }, func() { f.append(2, 5, 4, lines(3, 4, 5)) })
+		},
+		"an own snapshot ends later": func(f *follower, d during) {
+			f.install(1)
+			f.append(1, 5, 5, lines(2, 5, 5))
+			f.holds(5, 5)
+			d(func() { f.node.Snapshot() }, func() { f.install(10) })
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			next := make(chan func(), 1)
 			f := newFollower(t, withHook(t, func(change string) error {
-				if change == "delete" {
-					return syscall.EIO
+				if change == "snapshot" && len(next) > 0 {
+					(<-next)()
 				}
 				return nil
 			}))
-			f.append(0, 0, 0, log)
-			f.install(10)
-			f.restart()
-			f.install(10) // the answer was lost
+			install(f, func(first, second func()) {
+				done := make(chan struct{})
+				next <- func() {
+					go func() { second(); close(done) }()
+					select {
+					case <-done:
+					case <-time.After(200 * time.Millisecond):
+					}
+				}
+				first()
+				<-done
+			})
+			if servers, err := f.node.Servers(); len(servers) != 2 {
+				t.Errorf("the members are %v, not those of the snapshot: %v", servers, err)
+			}
 			if !f.append(10, 5, 12, lines(11, 12, 5)) {
-				t.Fatal("the entries after the snapshot were refused")
+				t.Fatal("refused")
 			}
 			f.holds(12, 12)
 		})
 	}
 }
 
-// Entries after a master's own snapshot are acknowledged, and those before it spare others the snapshot.
-func TestStartKeepsALogThatFitsItsSnapshot(t *testing.T) {
-	for name, c := range map[string]struct{ installed, own, last uint64 }{
-		"snapshot in the middle":  {0, 6, 9},
-		"snapshot at the end":     {0, 9, 9},
-		"snapshot just before it": {5, 0, 9},
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := newFollower(t)
-			f.install(max(c.installed, 1)) // for the members, which a snapshot needs
-			first := max(c.installed, 1) + 1
-			f.append(first-1, 5, c.own, lines(first, c.last, 5))
-			f.holds(max(c.installed, c.own), c.last)
-			if err := f.node.Snapshot(); err != nil {
+// A leader is paused while it sends a snapshot. Raft's main loop waits for the rest, and the next leader for its vote.
+func TestStalledSnapshotIsGivenUp(t *testing.T) {
+	t.Parallel()
+	begun := make(chan struct{})
+	f := newFollower(t, withHook(t, func(change string) error {
+		if change == "snapshot" {
+			close(begun)
+		}
+		return nil
+	}))
+	req, _ := f.snapshot(10)
+	req.Size = 8 << 20
+	rest, paused := io.Pipe()
+	var sender sync.WaitGroup
+	defer sender.Wait()
+	defer paused.CloseWithError(io.ErrClosedPipe)
+	sender.Go(func() {
+		f.leader.InstallSnapshot("f", f.addr, req, new(hraft.InstallSnapshotResponse), io.MultiReader(bytes.NewReader(make([]byte, 1<<20)), rest))
+	})
+	<-begun
+	for end := time.Now().Add(30 * time.Second); ; {
+		if f.leader.append("f", f.addr, &hraft.AppendEntriesRequest{RPCHeader: f.header(), Term: 6}, new(hraft.AppendEntriesResponse)) == nil {
+			return
+		}
+		if time.Now().After(end) {
+			t.Fatal("the next leader gets no answer")
+		}
+	}
+}
+
+// Only a request that has begun has a time limit.
+func TestIdleConnectionsStayOpen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		here, there := net.Pipe()
+		defer there.Close()
+		c := &incoming{Conn: here, contact: new(contact)}
+		go func() {
+			for range 2 {
+				time.Sleep(time.Hour)
+				there.Write([]byte("a"))
+				time.Sleep(time.Second)
+				there.Write([]byte("b"))
+				there.Read(make([]byte, 1))
+			}
+		}()
+		for range 2 {
+			if _, err := io.ReadFull(c, make([]byte, 2)); err != nil {
 				t.Fatal(err)
 			}
-			f.restart()
-			f.holds(max(c.installed, c.own), c.last)
-			if got, err := f.node.disk.log.FirstIndex(); err != nil || got != first {
-				t.Errorf("the log begins at %d, want %d: %v", got, first, err)
-			}
-		})
-	}
+			c.Write([]byte("!"))
+		}
+	})
 }
 
 // A leader whose snapshot was not needed sends entries from before the first one in this master's log.

@@ -41,25 +41,33 @@ func (n *Node) Position() (Position, error) {
 // last snapshot: nothing on disk says more.
 func Inspect(c Config) (Position, error) {
 	found, err := storage.Examine(c.Files)
+	var term uint64
+	if err == nil && found.Found {
+		if term, err = replayFiles(c); err == nil {
+			found, err = storage.Examine(c.Files) // see completeInstall
+		}
+	}
 	if err != nil {
 		return Position{}, err
 	}
-	p := Position{Last: found.Last, LastTerm: found.LastTerm, Commit: found.Snapshot.Index, Servers: servers(found.Members[0])}
-	if found.Snapshot.Index > p.Last || found.Snapshot.Term > p.LastTerm { // see completeInstall
+	p := Position{Term: term, Last: found.Last, LastTerm: found.LastTerm, Commit: found.Snapshot.Index, Servers: servers(found.Members[0])}
+	if found.Snapshot.Index > p.Last {
 		p.Last, p.LastTerm = found.Snapshot.Index, found.Snapshot.Term
 	}
-	if !found.Found {
-		return p, nil
-	}
+	return p, nil
+}
+
+// replayFiles opens the files of a stopped node for replay, and returns their term.
+func replayFiles(c Config) (term uint64, err error) {
 	d, err := openDisk(c, newHCLog(c.Log))
 	if err != nil {
-		return p, err
+		return 0, err
 	}
 	defer d.close()
-	if p.Term, err = d.GetUint64([]byte(keyTerm)); err != nil {
-		return p, err
+	if term, err = d.GetUint64([]byte(keyTerm)); err != nil {
+		return 0, err
 	}
-	return p, d.replay(c.Replica)
+	return term, d.replay(c.Replica)
 }
 
 // replay applies the newest snapshot and the entries after it, committed or not.

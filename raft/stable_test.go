@@ -8,7 +8,6 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -40,12 +39,7 @@ func TestPartOfAVoteIsNoVote(t *testing.T) {
 	for _, refused := range []string{"LastVoteTerm=6", "LastVoteCand=new"} {
 		for _, restart := range []bool{false, true} {
 			t.Run(fmt.Sprint(refused, " restart=", restart), func(t *testing.T) {
-				f := newFollower(t, withHook(t, func(change string) error {
-					if change == refused {
-						return syscall.ENOSPC
-					}
-					return nil
-				}))
+				f := newFollower(t, refusing(t, refused))
 				if !f.vote("old", 4, 0) || !f.append(0, 0, 0, lines(1, 9, 5)) {
 					t.Fatal("the first vote or the entries were refused")
 				}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"net"
 	"slices"
 	"syscall"
 	"time"
@@ -33,32 +32,6 @@ const (
 	surveyRest    = 30 * time.Millisecond
 	contactCheck  = 25 * time.Millisecond // how often contact is checked while there is none
 )
-
-// incoming is a connection opened by another master. It signals when it breaks.
-type incoming struct {
-	net.Conn
-	broken chan<- struct{} // buffered
-}
-
-func (c incoming) Read(b []byte) (int, error) {
-	k, err := c.Conn.Read(b)
-	if err != nil {
-		select {
-		case c.broken <- struct{}{}:
-		default:
-		}
-	}
-	return k, err
-}
-
-// Accept implements net.Listener.
-func (s stream) Accept() (net.Conn, error) {
-	conn, err := s.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
-	return incoming{conn, s.broken}, nil
-}
 
 // replaceLeader replaces a leader that has ended without waiting for a timeout: its connections break at once, and its
 // machine refuses new ones, or it says that it has stepped down. A silent leader is replaced when most voters have no

@@ -39,7 +39,7 @@ func TestABrokenConnectionIsNoticed(t *testing.T) {
 	}
 	defer ln.Close()
 	broken := make(chan struct{}, 1)
-	s := stream{Listener: ln, broken: broken}
+	s := stream{Listener: ln, broken: broken, contact: new(contact)}
 	out, err := net.Dial("tcp", ln.Addr().String())
 	if err != nil {
 		t.Fatal(err)

@@ -25,6 +25,8 @@ const (
 	poolConns = 3
 	// rpcTimeout bounds one append or vote. After it raft tries again on a new connection.
 	rpcTimeout = 2 * time.Second
+	// stallTimeout bounds the time between two parts of a request.
+	stallTimeout = 2 * rpcTimeout
 	// refusalPause follows an append that a follower could not store, in place of raft's own pause: see awaitReturn.
 	refusalPause = 500 * time.Millisecond
 )
@@ -49,6 +51,45 @@ func (s stream) Dial(addr hraft.ServerAddress, timeout time.Duration) (net.Conn,
 		return nil, err
 	}
 	return extendedConn{conn, s.contact}, nil
+}
+
+// Accept implements net.Listener.
+func (s stream) Accept() (net.Conn, error) {
+	conn, err := s.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return &incoming{Conn: conn, broken: s.broken, contact: s.contact}, nil
+}
+
+// incoming is a connection opened by another master. It signals when it breaks. It is closed if a request stalls in the
+// middle: raft's main loop reads a snapshot itself, and answers no other request meanwhile. For one user at a time.
+type incoming struct {
+	net.Conn
+	broken  chan<- struct{} // buffered
+	contact *contact
+	begun   bool // a part of a request has come since the last response
+}
+
+func (c *incoming) Read(b []byte) (int, error) {
+	if c.begun {
+		_ = c.SetReadDeadline(time.Now().Add(stallTimeout + c.contact.extraTime())) // Read fails, too
+		defer c.SetReadDeadline(time.Time{})
+	}
+	k, err := c.Conn.Read(b)
+	if c.begun = true; err != nil {
+		c.Close() // raft reads the rest of a snapshot after an error
+		select {
+		case c.broken <- struct{}{}:
+		default:
+		}
+	}
+	return k, err
+}
+
+func (c *incoming) Write(b []byte) (int, error) {
+	c.begun = false
+	return c.Conn.Write(b)
 }
 
 // extendedConn is a connection whose deadlines are extended while messages are late.
@@ -216,10 +257,17 @@ func (t *transport) deposed() bool {
 	return r != nil && r.State() != hraft.Leader
 }
 
+// isOver reports whether this node is in a later term. An append that raft has read from the log by now must not be sent
+// then: the next leader may have replaced entries in the middle of that.
+func (t *transport) isOver(term uint64) bool {
+	r := t.raft.Load()
+	return r != nil && r.CurrentTerm() > term
+}
+
 // replicates reports whether this node is the leader of a term, and the server one of its followers.
 func (t *transport) replicates(id hraft.ServerID, term uint64) bool {
 	r := t.raft.Load()
-	return r != nil && r.State() == hraft.Leader && r.CurrentTerm() == term &&
+	return r != nil && r.State() == hraft.Leader && !t.isOver(term) &&
 		slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s hraft.Server) bool { return s.ID == id })
 }
 

@@ -135,3 +135,56 @@ func TestVotesAreRequestedOnNewConnections(t *testing.T) {
 		t.Errorf("the new process was not asked: %v", err)
 	}
 }
+
+// senders are the two ways in which a transport sends an append. They return when it has failed or was answered.
+var senders = map[string]func(*transport, hraft.ServerAddress, *hraft.AppendEntriesRequest) error{
+	"single": func(t *transport, to hraft.ServerAddress, req *hraft.AppendEntriesRequest) error {
+		return t.append("other", to, req, new(hraft.AppendEntriesResponse))
+	},
+	"pipeline": func(t *transport, to hraft.ServerAddress, req *hraft.AppendEntriesRequest) error {
+		p, err := t.AppendEntriesPipeline("other", to)
+		if err != nil {
+			return err
+		}
+		defer p.Close()
+		if _, err := p.AppendEntries(req, new(hraft.AppendEntriesResponse)); err != nil {
+			return err
+		}
+		return (<-p.Consumer()).Error()
+	},
+}
+
+// The empty response of an append whose connection has broken names no later term. It must not confirm a read.
+func TestFailedAppendIsNoAnswer(t *testing.T) {
+	for name, send := range senders {
+		t.Run(name, func(t *testing.T) {
+			f, other := newFollower(t), listenLocally(t)
+			defer other.Close()
+			go func() {
+				if conn, err := other.Accept(); err == nil {
+					conn.Read(make([]byte, 1))
+					conn.Close()
+				}
+			}()
+			err := send(f.leader, hraft.ServerAddress(other.Addr().String()), &hraft.AppendEntriesRequest{Term: 5, Entries: lines(1, 1, 5)})
+			if at := f.leader.lastAnswered("other"); err == nil || !at.IsZero() {
+				t.Errorf("answered at %v: %v", at, err)
+			}
+		})
+	}
+}
+
+// Raft's sender outlasts its term. It may have read the previous entry before the next leader has replaced the log, and the
+// entries afterwards; a follower that is still in the old term would take them as fitting its own.
+func TestNothingIsSentInAnEarlierTerm(t *testing.T) {
+	for name, send := range senders {
+		t.Run(name, func(t *testing.T) {
+			deposed, behind := newFollower(t), newFollower(t)
+			deposed.heartbeat(6)
+			err := send(deposed.node.trans, behind.addr, &hraft.AppendEntriesRequest{RPCHeader: deposed.header(), Term: 5, Entries: lines(1, 1, 6)})
+			if last := behind.node.raft.LastIndex(); err == nil || last > 0 {
+				t.Errorf("the follower has %d entries: %v", last, err)
+			}
+		})
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"sync/atomic"
 	"syscall"
@@ -63,7 +64,7 @@ type diskLog struct {
 
 	truncated     atomic.Bool // the end was deleted, and nothing was stored since
 	replaceFailed atomic.Bool // the end was deleted, and the entries in its place could not be stored
-	noSegment     atomic.Bool // the store could not create its next segment, and never tries again
+	noSegment     atomic.Bool // the store could not create its next segment, and never tries again, or finds the file of that attempt
 
 	// After one of these nothing is written any more.
 	deleteFailed atomic.Pointer[DiskError] // the end could not be deleted
@@ -134,7 +135,7 @@ func (l *diskLog) StoreLogs(logs []*hraft.Log) error {
 			l.falseMembers.Store(de)
 		}
 		l.replaceFailed.Store(l.replaceFailed.Load() || l.truncated.Load())
-		l.noSegment.Store(l.noSegment.Load() || errors.Is(err, storage.ErrSealed))
+		l.noSegment.Store(l.noSegment.Load() || errors.Is(err, storage.ErrSealed) || errors.Is(err, fs.ErrExist))
 		return de
 	}
 	l.truncated.Store(false)
