@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"syscall"
 )
 
 // kind is what a piece contains.
@@ -58,8 +59,10 @@ type index struct {
 	counts []int         // of the pieces in each pack, also those that are read from another one
 	number map[ID]uint32 // of a pack in packs
 	pieces map[ID]place
-	// damaged are the packs in which Check has found damage. What they have is stored again.
+	// damaged are the packs in which damage was found. What they have is stored again.
 	damaged map[ID]bool
+	twice   map[ID]bool // pieces that more than one pack has
+	files   []Entry     // that it was read from
 	// partial says why the index may lack pieces of the repository, so that Prune must not write it.
 	partial error
 }
@@ -71,7 +74,7 @@ type place struct {
 }
 
 func newIndex() *index {
-	return &index{number: map[ID]uint32{}, pieces: map[ID]place{}, damaged: map[ID]bool{}}
+	return &index{number: map[ID]uint32{}, pieces: map[ID]place{}, damaged: map[ID]bool{}, twice: map[ID]bool{}}
 }
 
 // has reports whether a piece need not be stored.
@@ -88,7 +91,11 @@ func (x *index) add(p packIndex) {
 		x.packs, x.counts, x.number[p.ID] = append(x.packs, p.ID), append(x.counts, len(p.Pieces)), n
 	}
 	for _, b := range p.Pieces {
-		if at := x.pieces[b.ID]; at != (place{}) && at.kind != b.Kind && x.partial == nil { // restic needs both
+		at := x.pieces[b.ID]
+		if at != (place{}) && at.pack != n {
+			x.twice[b.ID] = true
+		}
+		if at != (place{}) && at.kind != b.Kind && x.partial == nil { // restic needs both
 			x.partial = fmt.Errorf("a file and a directory of another program have the same piece %s (use restic forget --prune)", b.ID)
 		}
 		if x.damaged[p.ID] && x.has(b.ID) {
@@ -126,6 +133,7 @@ func (r *Repository) readIndex(ctx context.Context) error {
 		return err
 	}
 	x := newIndex()
+	x.files = files
 	for _, f := range marks {
 		if id, ok := f.id(); ok {
 			x.damaged[id] = true
@@ -201,6 +209,8 @@ func (r *Repository) load(ctx context.Context, id ID) ([]byte, error) {
 		return nil, cmp.Or(r.present(ctx), damaged(name, errors.New("it is missing")))
 	case answered && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)):
 		return nil, damaged(name, errors.New("it is truncated"))
+	case answered && (errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG) || errors.Is(err, syscall.EUCLEAN)):
+		return nil, cmp.Or(r.present(ctx), damaged(name, err)) // a bad sector, or a checksum of the file system
 	case err != nil:
 		return nil, fmt.Errorf("read %s: %w", name, err)
 	}

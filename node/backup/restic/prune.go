@@ -51,6 +51,11 @@ func (r *Repository) prune(ctx context.Context, remove []Snapshot, share float64
 	if err := r.writeIndex(ctx, keep); err != nil {
 		return err
 	}
+	for _, f := range r.index.files { // one list may be incomplete
+		if !slices.Contains(old, f) {
+			old = append(old, f)
+		}
+	}
 	for _, f := range old { // from here on nothing refers to the packs that go
 		if err := r.storage.Remove(ctx, f.Name); err != nil {
 			return err
@@ -103,6 +108,13 @@ func (r *Repository) used(ctx context.Context, except []Snapshot) (map[ID]bool, 
 // are to stay. It does the same if a pack has a piece that another one has, too, as after two backups
 // at the same time: the index has each piece once, and restic wants it to describe whole packs.
 func (r *Repository) repack(ctx context.Context, used map[ID]bool, share float64) (keep []packIndex, err error) {
+	for id := range r.index.twice { // the others go
+		if used[id] && r.index.has(id) {
+			if _, err := r.loadOrMark(ctx, id); err != nil {
+				return nil, err
+			}
+		}
+	}
 	drop := map[ID]bool{}
 	for i, p := range r.index.byPack() {
 		var all, needed uint32
@@ -139,7 +151,7 @@ func (r *Repository) repack(ctx context.Context, used map[ID]bool, share float64
 
 // move stores a piece in a new pack.
 func (r *Repository) move(ctx context.Context, b piece) error {
-	plain, err := r.load(ctx, b.ID)
+	plain, err := r.loadOrMark(ctx, b.ID)
 	if err != nil {
 		return err
 	}
@@ -147,6 +159,15 @@ func (r *Repository) move(ctx context.Context, b piece) error {
 	r.fresh = nil // an index of new packs would have their pieces twice, should Prune fail
 	_, err = r.save(ctx, b.Kind, plain)
 	return err
+}
+
+// loadOrMark is load, and marks a damaged pack as Check does.
+func (r *Repository) loadOrMark(ctx context.Context, id ID) ([]byte, error) {
+	plain, err := r.load(ctx, id)
+	if errors.Is(err, ErrDamaged) {
+		err = errors.Join(err, r.markDamaged(ctx, id))
+	}
+	return plain, err
 }
 
 func (r *Repository) removePacks(ctx context.Context, keep []packIndex) error {

@@ -118,6 +118,9 @@ type Repository struct {
 	filling [2]pack
 	lock    atomic.Pointer[ID] // nil outside of Locked
 	fresh   []packIndex        // stored, but not in an index file yet
+	// seen are the files of snapshots that it has listed or stored. A list of OpenSSH may lack files, without an error: see
+	// findings/sftp-list-leaves-out-files.sh.
+	seen map[string]ID
 }
 
 // leftover matches what an interrupted Create leaves, also that of restic: keys, and temporary files of them and of config.
@@ -193,7 +196,7 @@ func Open(ctx context.Context, s Storage, password string) (*Repository, error) 
 }
 
 func open(s Storage, k *key, c config) (r *Repository, err error) {
-	r = &Repository{storage: s, key: k, config: c}
+	r = &Repository{storage: s, key: k, config: c, seen: map[string]ID{}}
 	r.pack, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(512<<10), zstd.WithEncoderCRC(false))
 	if err != nil {
 		return nil, err

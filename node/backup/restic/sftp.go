@@ -254,6 +254,9 @@ func (s *sshDir) Load(ctx context.Context, name string, offset, length int64) (o
 		}
 		out = make([]byte, length)
 		_, err = io.ReadFull(io.NewSectionReader(f, offset, length), out)
+		if st, ok := errors.AsType[*sftp.StatusError](err); ok && st.FxCode() == sftp.ErrSSHFxFailure { // version 3 has no better code
+			return fmt.Errorf("%w: %w", syscall.EIO, err)
+		}
 		return err
 	})
 	return out, err

@@ -74,6 +74,7 @@ func (r *Repository) Commit(ctx context.Context, s Snapshot) (_ Snapshot, err er
 	if s.ID, err = r.saveDocument(ctx, snapshotDir, s); err != nil {
 		return s, err
 	}
+	r.seen[snapshotDir+"/"+s.ID.String()] = s.ID
 	return s, r.present(ctx)
 }
 
@@ -124,18 +125,21 @@ func (r *Repository) snapshots(ctx context.Context, exclusive bool) ([]Snapshot,
 	if err != nil {
 		return nil, err
 	}
+	listed := map[string]bool{}
+	for _, f := range files {
+		if id, ok := f.id(); ok {
+			listed[f.Name], r.seen[f.Name] = true, id
+		}
+	}
 	var out []Snapshot
 	var damage error
-	for _, f := range files {
-		id, ok := f.id()
-		if !ok {
-			continue
-		}
+	for name, id := range r.seen {
 		s := Snapshot{}
-		switch err := r.loadDocument(ctx, f.Name, &s); {
-		case errors.Is(err, fs.ErrNotExist) && exclusive:
-			return nil, fmt.Errorf("%s is listed, but cannot be read: %v", f.Name, err)
+		switch err := r.loadDocument(ctx, name, &s); {
+		case errors.Is(err, fs.ErrNotExist) && exclusive && listed[name]:
+			return nil, fmt.Errorf("%s is listed, but cannot be read: %v", name, err)
 		case errors.Is(err, fs.ErrNotExist): // removed meanwhile
+			delete(r.seen, name)
 		case errors.Is(err, ErrDamaged):
 			damage = fmt.Errorf("%w (delete that file)", err)
 		case err != nil:
