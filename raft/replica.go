@@ -34,8 +34,8 @@ type Observer interface {
 	// Applied gets applied entries; prev is the index applied before the first. They may be kept and
 	// must not be changed.
 	Applied(prev uint64, entries []Entry)
-	// Restored is called when a snapshot has replaced the state; index is the snapshot's.
-	Restored(index uint64)
+	// Restored is called when a snapshot has replaced the state; index and term are the snapshot's.
+	Restored(index, term uint64)
 }
 
 // NewReplica returns a replica of an empty log.
@@ -48,7 +48,7 @@ func (r *Replica) Observe(o Observer) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.observer = o
-	o.Restored(r.applied.Load())
+	o.Restored(r.applied.Load(), r.term)
 	return r.applied.Load()
 }
 

@@ -128,7 +128,7 @@ func (r *Replica) Restore(rd io.Reader) error {
 	r.markerTerm.Store(num(2))
 	r.applied.Store(num(0))
 	if r.observer != nil {
-		r.observer.Restored(num(0))
+		r.observer.Restored(num(0), num(1))
 	}
 	r.wake()
 	return nil

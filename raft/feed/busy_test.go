@@ -2,6 +2,7 @@ package feed
 
 import (
 	"bufio"
+	"context"
 	"net/http"
 	"sync/atomic"
 	"testing"
@@ -19,6 +20,8 @@ func (m idleMaster) Replica() *raft.Replica { return m.replica }
 func (idleMaster) CommitIndex() uint64      { return 0 }
 func (idleMaster) Established() bool        { return true }
 func (idleMaster) Behind() bool             { return false }
+
+func (idleMaster) Linearize(context.Context) error { return nil }
 
 // flushes is a response that counts its flushes.
 type flushes struct {

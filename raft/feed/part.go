@@ -123,7 +123,7 @@ func (p *Parts) serve(w http.ResponseWriter, r *http.Request) {
 	}
 	s := &part{parts: p, node: peer.ID, name: peer.Name, first: req.Index, every: min(max(req.Heartbeat, heartbeat), slowestHeartbeat), wake: make(chan struct{}, 1), need: req.Need, apps: map[string]bool{}, rows: map[state.RowID]struct{}{}, limit: maxRows,
 		stream: stream{server: p.server, out: bufio.NewWriterSize(w, partBuffer), ctl: http.NewResponseController(w), at: req.Index, gone: r.Context().Done()}}
-	s.whole = req.Index == 0 || p.server.ring.locate(req.Index, req.Term) == gone
+	s.whole = req.Index == 0 || !s.begin(req.Term)
 	p.join(s, req.Index, req.Has)
 	defer p.leave(s)
 	if err := s.run(); err != nil {
@@ -172,8 +172,8 @@ func (s *part) run() error {
 	for beat := true; ; {
 		at, rows, whole := s.parts.take(s)
 		switch ahead := at.index < s.at; {
-		case ahead && s.server.master.Established():
-			s.parts.again(s) // the agent has entries of a log that no longer exists
+		case ahead && s.lost(), !ahead && s.diverged():
+			s.parts.again(s)
 			continue
 		case !ahead:
 			behind = time.Time{}

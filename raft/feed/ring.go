@@ -58,10 +58,10 @@ func (r *ring) trim() {
 }
 
 // Restored implements raft.Observer.
-func (r *ring) Restored(index uint64) {
+func (r *ring) Restored(index, term uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.items, r.bytes, r.base, r.baseTerm = nil, 0, index, 0
+	r.items, r.bytes, r.base, r.baseTerm = nil, 0, index, term
 	r.notify()
 }
 

@@ -16,7 +16,7 @@ func TestRingNeverSkips(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := newRing(rapid.IntRange(1, 8).Draw(t, "entries"), rapid.IntRange(1, 40).Draw(t, "bytes"))
 		base := uint64(rapid.IntRange(0, 5).Draw(t, "base"))
-		r.Restored(base)
+		r.Restored(base, 0)
 		log := []uint64{base} // every index that was ever applied
 		reader := 0           // position in log
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
@@ -75,6 +75,9 @@ func TestRingLocate(t *testing.T) {
 		if got := r.locate(c.index, c.term); got != c.want {
 			t.Errorf("%s: %v, want %v", c.name, got, c.want)
 		}
+	}
+	if r.Restored(7, 3); r.locate(7, 3) != within || r.locate(7, 2) != gone {
+		t.Error("the term of a snapshot is not compared")
 	}
 }
 

@@ -2,6 +2,7 @@ package feed
 
 import (
 	"bufio"
+	"context"
 	"encoding/binary"
 	"hash/crc32"
 	"io"
@@ -21,6 +22,7 @@ type Master interface {
 	CommitIndex() uint64
 	Established() bool // it leads, and has applied everything that was acknowledged
 	Behind() bool      // it may fall behind the cluster
+	Linearize(context.Context) error
 }
 
 const (
@@ -72,7 +74,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		_ = st.heartbeat() // on an error the follower gets nothing, which it notices
 		return
 	}
-	if q.Get("snapshot") != "" || s.ring.locate(from, term) == gone {
+	if q.Get("snapshot") != "" || !st.begin(term) {
 		st.needsSnapshot = true
 	}
 	if err := st.run(); err != nil {
@@ -86,10 +88,41 @@ type stream struct {
 	out           *bufio.Writer
 	ctl           *http.ResponseController
 	at            uint64 // last index sent
+	unchecked     uint64 // the term of that entry, until the master has its index; 0: nothing is to be compared
 	needsSnapshot bool
 	gone          <-chan struct{} // closed when the follower has disconnected
 	buf           []byte
 	armed         time.Time // see arm
+}
+
+// begin reports whether the follower may continue after its last entry, which is of term. If it is ahead, that is not
+// known yet: see lost and diverged.
+func (s *stream) begin(term uint64) bool {
+	where := s.server.ring.locate(s.at, term)
+	if where == ahead {
+		s.unchecked = term
+	}
+	return where != gone
+}
+
+// lost reports whether a follower that is ahead has entries of a log that no longer exists. A leader may be deposed without
+// knowing it, or apply entries later than others, so it asks them first.
+func (s *stream) lost() bool {
+	m := s.server.master
+	ctx, cancel := context.WithTimeout(context.Background(), lagLimit/2)
+	defer cancel()
+	if !m.Established() || m.Linearize(ctx) != nil || m.Replica().Applied() >= s.at {
+		return false
+	}
+	s.unchecked = 0
+	return true
+}
+
+// diverged reports, once, that the master has caught up with a follower by other entries.
+func (s *stream) diverged() bool {
+	term := s.unchecked
+	s.unchecked = 0
+	return term != 0 && s.server.ring.locate(s.at, term) != within
 }
 
 func (s *stream) run() error {
@@ -107,11 +140,7 @@ func (s *stream) run() error {
 		}
 		items, where, wake := s.server.ring.next(s.at, streamBatch)
 		switch {
-		case where == gone:
-			s.needsSnapshot = true
-			continue
-		case where == ahead && s.server.master.Established():
-			// The follower has entries of a log that no longer exists.
+		case where != ahead && s.diverged(), where == gone, where == ahead && s.lost():
 			s.needsSnapshot = true
 			continue
 		case where != ahead:
