@@ -90,6 +90,9 @@ func (c *rpcClient) propose(ctx context.Context, addr string, env envelope, code
 	case replyDenied:
 		return Outcome{}, fmt.Errorf("%w: %s", ErrDenied, text)
 	case replyFailed:
+		if why, ok := strings.CutPrefix(text, ErrUnknownOutcome.Error()); ok {
+			return Outcome{}, fmt.Errorf("%w%s", ErrUnknownOutcome, why)
+		}
 		return Outcome{}, errors.New(text)
 	default:
 		return Outcome{}, errRetry{cause: errors.New(text), unsure: true}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"net/http/httptest"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -50,6 +51,25 @@ func (m *silentMaster) RoundTrip(r *http.Request) (*http.Response, error) {
 	m.bytes.Add(r.ContentLength)
 	<-r.Context().Done()
 	return nil, r.Context().Err()
+}
+
+// failingMaster answers a proposal with an error.
+type failingMaster struct{ error }
+
+func (m failingMaster) RoundTrip(*http.Request) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	w.Write(appendReply(nil, reply{status: replyFailed, body: []byte(m.Error())}))
+	return w.Result(), nil
+}
+
+func TestUnknownOutcomeOfAMasterKeepsItsKind(t *testing.T) {
+	for _, sent := range []error{giveUp(ErrDisk, true), errors.New("another one")} {
+		c := newRPCClient(&http.Client{Transport: failingMaster{sent}}, nil)
+		_, got := c.propose(t.Context(), "master:1", newEnvelope(ProposalID{}, 0, 0, nil), nil)
+		if c.close(); got == nil || got.Error() != sent.Error() || errors.Is(got, ErrUnknownOutcome) != errors.Is(sent, ErrUnknownOutcome) {
+			t.Errorf("got %v for %v", got, sent)
+		}
+	}
 }
 
 // A proposal that is given up before it was sent is removed, and the error says that nothing was changed.

@@ -50,9 +50,6 @@ func newPipeline(to hraft.ServerID, inner hraft.AppendPipeline, owner *transport
 func (p *pipeline) AppendEntries(req *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) (hraft.AppendFuture, error) {
 	p.turn <- struct{}{}
 	defer func() { <-p.turn }()
-	if p.owner.isOver(req.Term) {
-		return nil, errDeposed
-	}
 	select {
 	case <-p.closed: // the response to what was sent early may be lost
 		return nil, hraft.ErrPipelineShutdown
@@ -66,6 +63,9 @@ func (p *pipeline) AppendEntries(req *hraft.AppendEntriesRequest, resp *hraft.Ap
 
 // send is called in turn.
 func (p *pipeline) send(req *hraft.AppendEntriesRequest, resp *hraft.AppendEntriesResponse) (hraft.AppendFuture, error) {
+	if p.owner.isOver(req.Term) {
+		return nil, errDeposed
+	}
 	next := *req
 	if n := len(req.Entries); n > 0 {
 		next.PrevLogEntry, next.PrevLogTerm, next.Entries = req.Entries[n-1].Index, req.Entries[n-1].Term, nil

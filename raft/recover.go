@@ -119,7 +119,7 @@ func Recover(c Config) (changed bool, err error) {
 }
 
 // Renew initializes the directory of a master that has lost its log and was readmitted in term. It must not take part in
-// earlier terms, in which it may have voted.
+// earlier terms, nor vote in this one: it may have voted in them.
 func Renew(c Config, term uint64) error {
 	d, err := openDisk(c, newHCLog(c.Log))
 	if err != nil {
@@ -127,7 +127,10 @@ func Renew(c Config, term uint64) error {
 	}
 	old, err := d.GetUint64([]byte(keyTerm))
 	if err == nil && old < term {
-		err = d.SetUint64([]byte(keyTerm), term)
+		vote := &stable{StableStore: d, voteTerm: term}
+		if err = vote.Set([]byte(keyVoteCandidate), []byte("unknown")); err == nil {
+			err = d.SetUint64([]byte(keyTerm), term)
+		}
 	}
 	return errors.Join(err, d.close())
 }

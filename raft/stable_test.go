@@ -60,6 +60,20 @@ func TestPartOfAVoteIsNoVote(t *testing.T) {
 	}
 }
 
+// A master that has lost its log may have voted in the term in which it is readmitted.
+func TestRenewedMasterVotesOnlyInLaterTerms(t *testing.T) {
+	f := newFollower(t, func(c *Config) {
+		if err := Renew(*c, 5); err != nil {
+			t.Fatal(err)
+		}
+	})
+	for term, want := range []bool{4: false, 5: false, 6: true} {
+		if got := f.vote("candidate", uint64(term), 0); got != want {
+			t.Errorf("term %d: %v", term, got)
+		}
+	}
+}
+
 // Requests of two terms reach a master at once, as after a pause, and the write of the earlier term takes longer. If it then
 // had that term, it would acknowledge entries of a leader that it has voted out.
 func TestTermNeverGoesBack(t *testing.T) {

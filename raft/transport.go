@@ -257,8 +257,8 @@ func (t *transport) deposed() bool {
 	return r != nil && r.State() != hraft.Leader
 }
 
-// isOver reports whether this node is in a later term. An append that raft has read from the log by now must not be sent
-// then: the next leader may have replaced entries in the middle of that.
+// isOver reports whether this node is in a later term. An append that is complete by now must not be sent then: a part of
+// its entries, or its commit index, may be those of the next leader.
 func (t *transport) isOver(term uint64) bool {
 	r := t.raft.Load()
 	return r != nil && r.CurrentTerm() > term

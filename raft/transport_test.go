@@ -174,6 +174,29 @@ func TestFailedAppendIsNoAnswer(t *testing.T) {
 	}
 }
 
+// A deposed leader applies what its successor has committed, perhaps before its pipelines are closed. A follower that is still
+// in the old term has another entry at that index.
+func TestNoCommitIsAnnouncedInAnEarlierTerm(t *testing.T) {
+	deposed, behind := newFollower(t), newFollower(t)
+	deposed.heartbeat(5)
+	p, err := deposed.node.trans.AppendEntriesPipeline("other", behind.addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	req := &hraft.AppendEntriesRequest{RPCHeader: deposed.header(), Term: 5, Entries: lines(1, 1, 5)}
+	if _, err := p.AppendEntries(req, new(hraft.AppendEntriesResponse)); err != nil || !(<-p.Consumer()).Response().Success {
+		t.Fatal("the entry was refused:", err)
+	}
+	req = &hraft.AppendEntriesRequest{RPCHeader: deposed.header(), Term: 6, Entries: lines(1, 1, 6), LeaderCommitIndex: 1}
+	if err := deposed.leader.append("f", deposed.addr, req, new(hraft.AppendEntriesResponse)); err != nil {
+		t.Fatal(err)
+	}
+	deposed.holds(1, 1)
+	time.Sleep(100 * joinTime)
+	behind.holds(0, 1)
+}
+
 // Raft's sender outlasts its term. It may have read the previous entry before the next leader has replaced the log, and the
 // entries afterwards; a follower that is still in the old term would take them as fitting its own.
 func TestNothingIsSentInAnEarlierTerm(t *testing.T) {
