@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -185,10 +186,31 @@ func TestAppenderCanBeKilledWhileItsReaderWaits(t *testing.T) { // not parallel,
 	v.kill()
 	defer v.start()
 	must(t, begin.Close())
-	time.Sleep(300 * time.Millisecond) // on a slow machine they may not wait yet, which fails nothing
+	ended := make(chan struct{})
+	go func() { w.Wait(); close(ended) }()
+	endsOrIsIn := func(kernelFunction string) bool {
+		for end := time.Now().Add(10 * rootTimeout); time.Now().Before(end); {
+			if stack, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stack", w.Process.Pid)); strings.Contains(string(stack), kernelFunction) {
+				return true
+			}
+			select {
+			case <-ended:
+				return true
+			case <-time.After(10 * time.Millisecond):
+			}
+		}
+		return false
+	}
+	if !endsOrIsIn("request_wait_answer") {
+		t.Fatal("the writer sends no request")
+	}
 	go unix.Fadvise(int(reader.Fd()), 0, 0, unix.FADV_WILLNEED)
-	time.Sleep(300 * time.Millisecond)
-	withoutServer(t, "the killed writer", func() error { defer w.Wait(); return w.Process.Kill() })
+	time.Sleep(300 * time.Millisecond) // on a slow machine it may not wait yet, which fails nothing
+	must(t, w.Process.Kill())
+	// After the reply, some kernels drop the pages of a failed direct write, and so wait for the reader by themselves.
+	if !endsOrIsIn("invalidate_inode_pages2") {
+		t.Error("the killed writer waits for the server")
+	}
 }
 
 // A mount without a state file would stay for ever, below the next one. Only FUSE is tested: the process of the kernel's
