@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"appliance/nfs/proto"
 	"appliance/nfs/store"
@@ -239,5 +241,18 @@ func TestCopyIsNeverMissingWhileItIsReplaced(t *testing.T) {
 		if _, err := os.Stat(y.dir); err != nil {
 			t.Fatal(err)
 		}
+	}
+}
+
+// A copy with the whole log is complete without an answer to any message. If it takes over then, the primary before the last may
+// still have its lease.
+func TestGreetingBeginsALease(t *testing.T) {
+	y := New(filepath.Join(t.TempDir(), "v"), 0, nil, slog.New(slog.DiscardHandler))
+	y.heard = time.Now().Add(-time.Hour)
+	primary, own := net.Pipe()
+	go func() { readHaving(primary); primary.Close() }()
+	began := time.Now()
+	if y.Receive(own); y.LeaseEnd().Before(began.Add(leaseTime)) {
+		t.Errorf("the lease has ended at %v", y.LeaseEnd())
 	}
 }

@@ -237,6 +237,7 @@ func (y *Copy) receive(c io.ReadWriteCloser) (err error) {
 	} else if !errors.Is(err, os.ErrNotExist) {
 		y.log.Warn("a copy of a volume is damaged, making a new one", "dir", y.dir, "err", err)
 	}
+	y.heard = time.Now() // with the whole log it counts from now on, and an earlier primary may still answer
 	if err := have.write(c); err != nil {
 		return err
 	}

@@ -82,7 +82,12 @@ type Term struct {
 	Spare  bool     // one of InSync is up, and could serve the volume instead
 	// MaxBytes replaces that of the volume's options; 0 means no quota.
 	MaxBytes uint64
+	// Over reports whether a later term has begun; nil: none has. It is asked when no other primary can change the copy any more.
+	Over func() bool
 }
+
+// ErrTermOver says that Lead has not opened a volume, because of Term.Over.
+var ErrTermOver = errors.New("the volume has had another primary meanwhile")
 
 // Replay opens a volume that Lead shall serve, which takes long after a crash. It leaves errors and a damaged log to Lead.
 func (s *Server) Replay(name string) {
@@ -114,8 +119,12 @@ func (s *Server) Lead(name string, t Term) error {
 		}
 		return nil
 	}
-	x, err := s.open(name, p, t)
-	s.noteOpen(name, err)
+	var x *export
+	err := ErrTermOver
+	if t.Over == nil || !t.Over() {
+		x, err = s.open(name, p, t)
+		s.noteOpen(name, err)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err != nil {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"net"
 	"os"
+	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -71,5 +73,53 @@ func TestOldPrimaryDoesNotReplaceANewerCopy(t *testing.T) {
 				t.Errorf("restarted %v: the copy is at %+v, %v", restarted, at, err)
 			}
 		})
+	}
+}
+
+// The answer to a claim is late. Meanwhile the volume goes to another master, gets a third copy, and returns. With the row from
+// before, its primary would not wait for that copy.
+func TestLateClaimOpensNoEarlierTerm(t *testing.T) {
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2", "mm3")
+	first, second, third := all["mm1"], all["mm2"], all["mm3"]
+	var late atomic.Bool
+	stored, answer := make(chan struct{}), make(chan struct{})
+	first.Proposer = proposeFunc(func(ctx context.Context, cmd command.Command) (command.Result, error) {
+		res, err := c.Propose(ctx, cmd)
+		if err == nil && res.Err == nil && late.Swap(false) {
+			close(stored)
+			select {
+			case <-answer:
+			case <-t.Context().Done():
+			}
+		}
+		return res, err
+	})
+	volume := replicated(t, c, "data")
+	w, _ := first.workers.Load("data@1")
+	w.(*worker).mu.Lock()
+	err := first.server.Yield("data@1", false) // it opens the volume again, as after a restart
+	more := command.NewMoveVolume(c.Store.Snapshot(), volume())
+	more.Members = []string{"id-mm1", "id-mm2", "id-mm3"}
+	c.Must(more)
+	late.Store(true)
+	w.(*worker).mu.Unlock()
+	<-stored
+	if err := errors.Join(err, second.replace(t.Context(), volume(), "test")); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "three copies", func() bool { return volume().Primary == "id-mm2" && len(volume().InSync) == 3 })
+	time.Sleep(3 * time.Second) // until mm2 admits mm1 again, whom it has replaced
+	third.deaf.Lock()
+	defer third.deaf.Unlock()
+	back := *volume()
+	back.Next = "id-mm1"
+	if err := first.replace(t.Context(), &back, "test"); err != nil {
+		t.Fatal(err)
+	}
+	close(answer)
+	eventually(t, "mm1 serves", func() bool { return first.server.Serves("data@1") })
+	if err := first.write(t, volume(), "f", []byte("acknowledged")); err != nil || slices.Contains(volume().InSync, "id-mm3") {
+		t.Errorf("%v count as complete after a write that mm3 has not got: %v", volume().InSync, err)
 	}
 }

@@ -179,10 +179,14 @@ func (w *worker) claim(ctx context.Context, vol *model.Volume, stay bool) error 
 	return err
 }
 
-// lead reports whether Service.lead succeeds. If not, it has another master serve the volume.
+// lead reports whether Service.lead succeeds. If the data cannot be used, it has another master serve the volume.
 func (w *worker) lead(ctx context.Context, vol *model.Volume) bool {
 	v := w.v
 	err := v.lead(vol)
+	if errors.Is(err, server.ErrTermOver) {
+		w.claimed = false
+		return false
+	}
 	if v.noteFailure(w.identity, err); err == nil {
 		w.claimed = false
 		return true
@@ -352,7 +356,11 @@ func (v *Service) lead(vol *model.Volume) error {
 		n := state.Nodes.Get(v.Store.Snapshot(), node)
 		return n != nil && n.Status == model.NodeReady
 	})
+	over := func() bool { now := identified(v.Store.Snapshot(), id); return now == nil || now.Term != vol.Term }
 	err := v.server.Lead(id, server.Term{Epoch: vol.Term, Handed: vol.Handed, InSync: others(vol.InSync, v.Node.ID), Wanted: others(vol.Members, v.Node.ID),
-		Spare: spare, MaxBytes: vol.MaxBytes})
+		Spare: spare, MaxBytes: vol.MaxBytes, Over: over})
+	if errors.Is(err, server.ErrTermOver) {
+		return err
+	}
 	return explainOpen(vol, err)
 }
