@@ -56,7 +56,7 @@ func (n *Node) readOnce(ctx context.Context, forward bool, from asker) (uint64, 
 // state machine, so the caller can wait for that index.
 func (n *Node) readHere(ctx context.Context, from asker) (uint64, error) {
 	term := n.raft.CurrentTerm()
-	if n.replica.markerTerm.Load() != term {
+	if n.replica.markerTerm.Load() != term || !n.IsLeader() { // a follower applies markers, too
 		return 0, errRetry{cause: ErrNoLeader}
 	}
 	index := n.raft.CommitIndex()

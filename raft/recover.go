@@ -3,6 +3,7 @@ package raft
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 
@@ -112,10 +113,24 @@ func Recover(c Config) (changed bool, err error) {
 	_, trans := hraft.NewInmemTransport(hraft.ServerAddress(c.Addr))
 	alone := hraft.Configuration{Servers: []hraft.Server{{ID: hraft.ServerID(c.ID), Address: hraft.ServerAddress(c.Addr)}}}
 	err = hraft.RecoverCluster(conf, fsm{replica: c.Replica}, d.log, d, d, trans, alone)
+	if err == nil {
+		err = skipTerms(d)
+	}
 	// RecoverCluster writes the new configuration with a snapshot: without that, nothing has changed.
 	list, _ := d.List()
 	changed = len(list) > 0 && slices.Equal(list[0].Configuration.Servers, alone.Servers)
 	return changed, errors.Join(err, d.close())
+}
+
+// skipTerms raises the term to one that the lost masters have not used, nor another recovery. Agents may have their entries,
+// and tell these from the new ones by the term.
+func skipTerms(d *disk) error {
+	const many = 1 << 20
+	term, err := d.GetUint64([]byte(keyTerm))
+	if err != nil {
+		return err
+	}
+	return d.SetUint64([]byte(keyTerm), term+many+rand.Uint64N(many))
 }
 
 // Renew initializes the directory of a master that has lost its log and was readmitted in term. It must not take part in

@@ -6,9 +6,11 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"appliance/raft"
 	"appliance/raft/rafttest"
+	"appliance/raft/storage"
 )
 
 // unconfirmed is a master that takes itself for the leader, which the others do not confirm.
@@ -67,6 +69,63 @@ func TestAgentThatIsAhead(t *testing.T) {
 			if a.reach(t, 3); !slices.Equal(a.sm.Text(), sm.Text()) {
 				t.Errorf("it has %q, the master %q", a.sm.Text(), sm.Text())
 			}
+		})
+	}
+}
+
+// The lost masters had elected a leader without the survivor. Its own entries must not have that term.
+func TestAgentLosesTheEntriesThatARecoveryHasLost(t *testing.T) {
+	t.Parallel()
+	c, dir := masters(t, 3, ringEntries), t.TempDir()
+	survivor := c.Leader()
+	rafttest.Put(t, survivor.Node, "common")
+	survivor.Stop(false)
+	a := follow(t, c, dir, all(c))
+	a.reach(t, rafttest.Put(t, c.Leader().Node, "lost"))
+	a.stop()
+	for _, m := range c.Members {
+		if m.Running() {
+			m.Stop(false)
+		}
+	}
+	files := storage.Files{Dir: survivor.Dir}
+	if _, err := raft.Recover(raft.Config{ID: survivor.ID, Addr: survivor.Addr, Files: files, Replica: raft.NewReplica(&rafttest.Journal{}), Log: rafttest.Logger()}); err != nil {
+		t.Fatal(err)
+	}
+	survivor.Start()
+	var last uint64
+	for last <= a.replica.Applied() {
+		last = rafttest.Put(t, survivor.Node, "new")
+	}
+	a = follow(t, c, dir, all(c))
+	if a.reach(t, last); !slices.Equal(a.sm.Text(), survivor.SM.Text()) {
+		t.Errorf("it has %q, the master %q", a.sm.Text(), survivor.SM.Text())
+	}
+}
+
+// An agent that changes between the whole state and a part needs all anew. A master that has started without a majority has
+// only its last snapshot.
+func TestAgentTakesNoOlderStateInPlaceOfItsOwn(t *testing.T) {
+	for name, partsFrom := range map[string][2]int{"whole to part": {100, 4}, "part to whole": {0, 100}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			l, dir := newLarge(t, 3), t.TempDir()
+			l.deploy("/test/a", "a1")
+			h := l.agent("a1", dir, partsFrom[0], false)
+			l.check(h, "a1", false, nil)
+			h.stop()
+			before, part := h.conf.Replica.Applied(), h.part.Load()
+			for _, m := range l.Members {
+				m.Stop(false)
+			}
+			l.Members[0].Start()
+			h = l.agent("a1", dir, partsFrom[1], false)
+			time.Sleep(1500 * time.Millisecond) // on a slow machine it may not have asked yet, which fails nothing
+			if at := h.conf.Replica.Applied(); at < before {
+				t.Errorf("it has gone back from entry %d to %d", before, at)
+			}
+			l.Members[1].Start()
+			rafttest.Eventually(t, "the other kind of state", func() bool { return h.part.Load() != part && h.conf.Replica.Applied() >= before })
 		})
 	}
 }

@@ -153,6 +153,8 @@ func (f *Follower) requestPart(ctx context.Context, addr string, every time.Dura
 	if f.part.Load() && !f.reset {
 		req.Index, req.Term = f.conf.Replica.Position()
 		req.Has = held(f.conf.Part.Store.Snapshot())
+	} else {
+		req.After = f.conf.Replica.Applied()
 	}
 	raw, err := json.Marshal(req)
 	if err != nil {

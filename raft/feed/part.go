@@ -28,6 +28,8 @@ type partRequest struct {
 	Index uint64   `json:"index"` // of the last entry; 0: it has nothing
 	Term  uint64   `json:"term"`
 	Has   []string `json:"has"` // apps whose rows it has
+	// After is, without Index, the last entry of the state that the part replaces. Masters of earlier versions ignore it.
+	After uint64 `json:"after,omitempty"`
 	// Heartbeat is the interval that it asks for. Masters of earlier versions have the shortest one.
 	Heartbeat time.Duration `json:"heartbeat,omitempty"`
 }
@@ -122,7 +124,7 @@ func (p *Parts) serve(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	s := &part{parts: p, node: peer.ID, name: peer.Name, first: req.Index, every: min(max(req.Heartbeat, heartbeat), slowestHeartbeat), wake: make(chan struct{}, 1), need: req.Need, apps: map[string]bool{}, rows: map[state.RowID]struct{}{}, limit: maxRows,
-		stream: stream{server: p.server, out: bufio.NewWriterSize(w, partBuffer), ctl: http.NewResponseController(w), at: req.Index, gone: r.Context().Done()}}
+		stream: stream{server: p.server, out: bufio.NewWriterSize(w, partBuffer), ctl: http.NewResponseController(w), at: max(req.Index, req.After), gone: r.Context().Done()}}
 	s.whole = req.Index == 0 || !s.begin(req.Term)
 	p.join(s, req.Index, req.Has)
 	defer p.leave(s)

@@ -133,15 +133,12 @@ func (s *stream) run() error {
 		return err
 	}
 	for {
-		if s.needsSnapshot {
+		items, where, wake := s.server.ring.next(s.at, streamBatch)
+		switch {
+		case where != ahead && (s.diverged() || s.needsSnapshot), where == gone, where == ahead && s.lost():
 			if err := s.snapshot(); err != nil {
 				return err
 			}
-		}
-		items, where, wake := s.server.ring.next(s.at, streamBatch)
-		switch {
-		case where != ahead && s.diverged(), where == gone, where == ahead && s.lost():
-			s.needsSnapshot = true
 			continue
 		case where != ahead:
 			behind = time.Time{}
