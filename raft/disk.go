@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"appliance/raft/storage"
@@ -30,7 +29,7 @@ type disk struct {
 	log     hraft.LogStore
 	watch   *diskLog
 	value   stopwatch // of the term and the parts of a vote
-	closed  atomic.Bool
+	closed  bool
 	closing sync.RWMutex // held while lastIndex reads and while closed is set
 }
 
@@ -90,7 +89,7 @@ func (d *disk) voteTime() time.Duration {
 func (d *disk) lastIndex() (uint64, error) {
 	d.closing.RLock()
 	defer d.closing.RUnlock()
-	if d.closed.Load() {
+	if d.closed {
 		return 0, ErrClosed
 	}
 	return d.watch.LastIndex()
@@ -104,7 +103,7 @@ func (d *disk) recordable() bool {
 
 func (d *disk) close() error {
 	d.closing.Lock()
-	d.closed.Store(true)
+	d.closed = true
 	d.closing.Unlock()
 	return d.Storage.Close()
 }

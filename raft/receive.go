@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"time"
 
 	hraft "github.com/hashicorp/raft"
 )
@@ -12,8 +13,9 @@ import (
 //   - A late snapshot of the same term replaces newer entries, which this master has acknowledged. Here it is answered
 //     as installed, since all of it is in the log or applied.
 //   - An append that begins before the first entry of the log is refused, also if a snapshot covers the missing
-//     entries. The leader would then send an older snapshot again and again. So may one that follows the snapshot. One that
-//     begins with entry 1 is stored in the empty log, with the members of that time.
+//     entries. The leader would then send an older snapshot again and again.
+//   - After a snapshot, the next append may be compared with an entry that the snapshot has replaced, and refused. A late one
+//     that begins with entry 1 is stored in the emptied log, and brings back the first members.
 //   - The commit index of an append is applied to the whole log, also to entries after those that the append has
 //     compared.
 //   - A vote is refused to a candidate that is no voter in the configuration of this master. But if the candidate has a
@@ -180,4 +182,14 @@ func (s *snapshotReader) Read(b []byte) (int, error) {
 		}
 	}
 	return s.Reader.Read(b)
+}
+
+// madeHere reports whether this node has made an entry. Those of other leaders are marked by receive: the zone of their
+// time is UTC. hashicorp/raft takes the local time.
+func madeHere(l *hraft.Log) bool { return l.AppendedAt.Location() != time.UTC }
+
+func markReceived(entries []*hraft.Log) {
+	for _, l := range entries {
+		l.AppendedAt = l.AppendedAt.UTC()
+	}
 }

@@ -95,13 +95,3 @@ func (s *stable) lastCandidacy() candidacy {
 func (c candidacy) justBegan(term uint64) bool {
 	return c.term == term && time.Since(c.stored) < candidateDelay
 }
-
-// madeHere reports whether this node has made an entry. Those of other leaders are marked by receive: the zone of their
-// time is UTC. hashicorp/raft takes the local time.
-func madeHere(l *hraft.Log) bool { return l.AppendedAt.Location() != time.UTC }
-
-func markReceived(entries []*hraft.Log) {
-	for _, l := range entries {
-		l.AppendedAt = l.AppendedAt.UTC()
-	}
-}

@@ -22,6 +22,7 @@ type Master interface {
 	CommitIndex() uint64
 	Established() bool // it leads, and has applied everything that was acknowledged
 	Behind() bool      // it may fall behind the cluster
+	// Linearize returns nil when the replica has every change that was acknowledged before the call.
 	Linearize(context.Context) error
 }
 
