@@ -62,6 +62,14 @@ func (r *Replica) Position() (index, term uint64) {
 	return r.applied.Load(), r.term
 }
 
+// At calls fn with index and term of the last applied entry. No entry is applied meanwhile, so the state machine has the state
+// of just that entry. fn must return quickly, and must not use the replica.
+func (r *Replica) At(fn func(index, term uint64)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	fn(r.applied.Load(), r.term)
+}
+
 // Halted returns a channel that is closed when the replica cannot apply an entry and must not skip it. Err says why.
 func (r *Replica) Halted() <-chan struct{} { return r.halt }
 

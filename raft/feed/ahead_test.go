@@ -2,14 +2,19 @@ package feed
 
 import (
 	"context"
+	"encoding/binary"
 	"net/http"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"appliance/raft"
+	"appliance/raft/command"
+	"appliance/raft/model"
 	"appliance/raft/rafttest"
+	"appliance/raft/state"
 	"appliance/raft/storage"
 )
 
@@ -70,6 +75,79 @@ func TestAgentThatIsAhead(t *testing.T) {
 				t.Errorf("it has %q, the master %q", a.sm.Text(), sm.Text())
 			}
 		})
+	}
+}
+
+// The same for an agent that holds a part: no later change would remove the row that only the other history has.
+func TestPartThatIsAhead(t *testing.T) {
+	l := &large{Cluster: rafttest.New(t, 2), t: t}
+	stores, lost := []*state.Store{state.New(), state.New()}, make(chan struct{})
+	first, next := raft.NewReplica(command.NewMachine(stores[0])), raft.NewReplica(command.NewMachine(stores[1]))
+	var asked atomic.Bool
+	l.OnStart = func(m *rafttest.Member, mux *http.ServeMux) {
+		s, store := NewServer(idleMaster{first}, rafttest.Logger(), lost), stores[0]
+		if m != l.Members[0] {
+			s, store = NewServer(unconfirmed{idleMaster{next}, &asked}, rafttest.Logger(), nil), stores[1]
+		}
+		serveParts(t, s, store, mux)
+	}
+	l.Up()
+	environment := func(r *raft.Replica, index, term uint64, name string) {
+		raw, err := command.Encode(&command.PutEnvironment{Environment: model.Environment{Name: name}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		put(r, index, term, string(raw))
+	}
+	environment(first, 1, 2, "common")
+	environment(next, 1, 2, "common")
+	environment(first, 2, 2, "lost")
+	var master atomic.Int32
+	l.masters = func() []string { return []string{l.Members[master.Load()].Addr} }
+	h := l.agent("a1", t.TempDir(), 0, false)
+	has := func(name string) bool { return state.Environments.Get(h.store.Snapshot(), name) != nil }
+	rafttest.Eventually(t, "the part", func() bool { return h.part.Load() && has("lost") })
+	master.Store(1)
+	close(lost)
+	rafttest.Eventually(t, "the next master", asked.Load)
+	environment(next, 2, 3, "other")
+	rafttest.Eventually(t, "the other history", func() bool { return has("other") })
+	if has("lost") {
+		t.Error("it has kept a row of the lost history")
+	}
+}
+
+// committer is a state machine whose entries change only the index of a store.
+type committer struct {
+	raft.StateMachine
+	store *state.Store
+}
+
+func (c committer) Apply(index, _ uint64, _ []byte) any {
+	c.store.Begin().Commit(index)
+	return nil
+}
+
+// An agent tells its next master only the index. That one does not know of a later row, which may be gone again.
+func TestPartsHaveNoRowsAfterTheirIndex(t *testing.T) {
+	store := state.New()
+	replica := raft.NewReplica(committer{store: store})
+	p := NewServer(idleMaster{replica}, rafttest.Logger(), nil).Parts(store)
+	const last = 100_000
+	var applying sync.WaitGroup
+	defer applying.Wait()
+	applying.Go(func() {
+		for index := uint64(1); index <= last; index++ {
+			env := make([]byte, 26)
+			env[0] = 1
+			binary.BigEndian.PutUint64(env[2:], index)
+			replica.Apply([]raft.Entry{{Index: index, Term: 1, Data: env}})
+		}
+	})
+	for p.at.index < last {
+		if p.look(); p.at.view.Index() != p.at.index {
+			t.Fatalf("the rows of entry %d are sent as those of %d", p.at.view.Index(), p.at.index)
+		}
 	}
 }
 

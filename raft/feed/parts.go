@@ -84,7 +84,8 @@ type Parts struct {
 	common  common
 }
 
-// round is a state that can be sent. view may have later changes than the entry at index.
+// round is a state that can be sent. view has no change after the entry at index: the next master of an agent would not
+// know that it has such a row.
 type round struct {
 	view        *state.Snapshot
 	index, term uint64
@@ -136,8 +137,7 @@ func (p *Parts) advance() bool {
 
 func (p *Parts) look() {
 	before := p.at.view
-	p.at.index, p.at.term = p.server.master.Replica().Position()
-	p.at.view = p.store.Snapshot() // after the position: it has at least that entry
+	p.server.master.Replica().At(func(index, term uint64) { p.at = round{p.store.Snapshot(), index, term} })
 	for s := range p.waiting {
 		if s.reach <= p.at.index {
 			delete(p.waiting, s)

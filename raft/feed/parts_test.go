@@ -32,6 +32,8 @@ type large struct {
 	stores map[string]*state.Store
 	parts  map[string]*Parts
 	next   int
+
+	masters func() []string // which agents follow
 }
 
 func newLarge(t *testing.T, masters int) *large {
@@ -44,17 +46,12 @@ func newLarge(t *testing.T, masters int) *large {
 	}
 	l.OnStart = func(m *rafttest.Member, mux *http.ServeMux) {
 		s := newServer(m.Node, rafttest.Logger(), nil, newRing(ringEntries, ringBytes))
-		s.Mount(mux)
-		parts := s.Parts(l.store(m.ID))
-		parts.Mount(mux)
+		parts := serveParts(t, s, l.store(m.ID), mux)
 		l.mu.Lock()
 		l.parts[m.ID] = parts
 		l.mu.Unlock()
-		ctx, cancel := context.WithCancel(context.Background())
-		done := make(chan struct{})
-		go func() { defer close(done); parts.Run(ctx) }()
-		t.Cleanup(func() { cancel(); <-done })
 	}
+	l.masters = all(l.Cluster)
 	l.Up()
 	l.do(&command.InitCluster{Cluster: model.Cluster{ID: "c"}})
 	l.do(&command.PutEnvironment{Environment: model.Environment{Name: "test"}})
@@ -64,6 +61,18 @@ func newLarge(t *testing.T, masters int) *large {
 			Capacity: model.Resources{CPUs: 64, Memory: 1 << 20}, PortRange: [2]int{31000, 32000}}})
 	}
 	return l
+}
+
+// serveParts mounts both feeds of a master, and runs that of parts until the test ends.
+func serveParts(t *testing.T, s *Server, store *state.Store, mux *http.ServeMux) *Parts {
+	s.Mount(mux)
+	parts := s.Parts(store)
+	parts.Mount(mux)
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan struct{})
+	go func() { defer close(done); parts.Run(ctx) }()
+	t.Cleanup(func() { cancel(); <-done })
+	return parts
 }
 
 func (l *large) store(member string) *state.Store {
@@ -134,7 +143,7 @@ func (l *large) agent(id, dir string, from int, visitors bool) *holder {
 	dialer := wire.NewDialer(l.CA.Keychain(l.t, id, pki.Agent))
 	replica := raft.NewReplica(command.NewMachine(h.store))
 	var err error
-	h.Follower, err = NewFollower(Config{Replica: replica, Client: dialer.Client(), Masters: all(l.Cluster), Dir: dir, Log: rafttest.Logger(),
+	h.Follower, err = NewFollower(Config{Replica: replica, Client: dialer.Client(), Masters: l.masters, Dir: dir, Log: rafttest.Logger(),
 		Part: &PartConfig{Store: h.store, Node: id, From: from, Patient: dialer.BulkClient(), Visitors: func() bool { return visitors }}})
 	if err != nil {
 		l.t.Fatal(err)
