@@ -138,12 +138,13 @@ func (w *worker) watchWriters(ctx context.Context) {
 // fence revokes at once the locks of nodes that were declared down, so that
 // tasks on other nodes that share the volume do not wait for leases to expire.
 // The only writer of a volume keeps it until the next writer comes.
-func (w *worker) fence(snap *state.Snapshot) {
+func (w *worker) fence() {
 	before := w.fenced
 	w.fenced = map[string]time.Time{}
 	if !w.v.server.Serves(w.identity) {
 		return
 	}
+	snap := w.v.Store.Snapshot() // not from before the volume was opened: that may be as old as this master's last snapshot
 	for n := range state.Nodes.All(snap) {
 		if n.Status == model.NodeReady || n.StartedAt.IsZero() {
 			continue

@@ -13,7 +13,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"appliance/nfs/client"
+	"appliance/nfs/lockrange"
 	"appliance/nfs/mount"
+	"appliance/nfs/proto"
 	"appliance/nfs/rpc"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
@@ -113,6 +115,42 @@ func TestPreviousWriterIsFencedBeforeTheNextHasAccess(t *testing.T) {
 	}
 }
 
+// A master begins with its last snapshot, in which a node is down that has long been back.
+func TestOldStateRevokesNoLocks(t *testing.T) {
+	c := commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}})
+	for name, role := range map[string]model.Role{"mm1": model.RoleMaster, "ms1": model.RoleAgent} {
+		c.Must(&command.RegisterNode{Node: model.Node{ID: "id-" + name, Name: name, Role: role, Status: model.NodeReady, Level: command.Speaks, StartedAt: commandtest.Start}})
+	}
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}}})
+	c.Deploy(model.AppSpec{ID: "/test/web", Instances: 2, Volumes: []model.VolumeMount{{Name: "data", Path: "/data", Shared: true}}})
+	c.Run("web.1", "/test/web", "ms1")
+	v := storage(t, c, "id-mm1", t.TempDir())
+	start := func(catchUp func()) { // one round of a worker
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		v.Sync = func(context.Context) error { catchUp(); stop(); return nil }
+		(&worker{v: v, identity: "data@1", opening: make(chan struct{}, 1)}).run(ctx)
+	}
+	start(func() {})
+	nfs := clientOf(t, v, "id-ms1")
+	defer nfs.Close() // while it can reach the server
+	by := client.Caller{C: t.Context().Done(), Owners: []string{"o"}}
+	f, _, err := nfs.Create(by, nil, "f", proto.SetAttr{}, false, [8]byte{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(f.Lock(by, "o", lockrange.Range{End: 9, Write: true}), v.server.Yield("data@1", false)); err != nil {
+		t.Fatal(err)
+	}
+
+	c.Status("ms1", model.NodeDown)
+	start(func() { c.Status("ms1", model.NodeReady) })
+	if err := f.Write(by, 0, []byte("x")); err != nil {
+		t.Error("a write under the lock:", err)
+	}
+}
+
 // A job renames its result and ends while the agent restarts. The next task, on another node, has this one fenced.
 func TestLastChangesOfATaskReachTheNext(t *testing.T) {
 	needs.Root(t)
@@ -164,11 +202,17 @@ func TestLastChangesOfATaskReachTheNext(t *testing.T) {
 
 // connect returns a function that uses the volume data@1 as a node.
 func connect(t *testing.T, m master, node string) (access func() error) {
+	nfs := clientOf(t, m.Service, node)
+	return func() error { _, err := nfs.Statfs(client.Caller{C: t.Context().Done()}); return err }
+}
+
+// clientOf returns a node's client of the volume data@1.
+func clientOf(t *testing.T, v *Service, node string) *client.Client {
 	nfs := client.New(client.Config{Owner: node + "/data", Dial: func(context.Context) (net.Conn, error) {
 		near, far := net.Pipe()
-		go m.server.Serve(t.Context(), far, node)
+		go v.server.Serve(t.Context(), far, node)
 		return near, errors.Join(rpc.WriteHello(near, "data@1"), rpc.ReadHelloReply(near))
 	}})
 	t.Cleanup(nfs.Close)
-	return func() error { _, err := nfs.Statfs(client.Caller{C: t.Context().Done()}); return err }
+	return nfs
 }

@@ -75,7 +75,7 @@ func (w *worker) run(ctx context.Context) {
 		if identified(snap, w.identity) == nil {
 			return
 		}
-		w.fence(snap)
+		w.fence()
 		wait, cancel := context.WithDeadline(ctx, began.Add(every))
 		_ = snap.Wait(wait, state.Volumes.Name, state.Nodes.Name)
 		cancel()
