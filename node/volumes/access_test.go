@@ -153,6 +153,19 @@ func TestOldStateRevokesNoLocks(t *testing.T) {
 
 // A job renames its result and ends while the agent restarts. The next task, on another node, has this one fenced.
 func TestLastChangesOfATaskReachTheNext(t *testing.T) {
+	t.Run("with the current state", func(t *testing.T) {
+		lastChangesReachTheNext(t, func(v *Service) error { return v.Save(t.Context(), "data") })
+	})
+	t.Run("before the node has a state", func(t *testing.T) {
+		lastChangesReachTheNext(t, func(v *Service) error {
+			started := &Service{Config: v.Config}
+			started.Store = commandtest.New().Store
+			return started.Save(t.Context(), "data")
+		})
+	})
+}
+
+func lastChangesReachTheNext(t *testing.T, save func(*Service) error) {
 	needs.Root(t)
 	needs.Device(t, "/dev/fuse")
 	must := func(err error) {
@@ -189,7 +202,7 @@ func TestLastChangesOfATaskReachTheNext(t *testing.T) {
 	must(errors.Join(running.Wait(), os.Rename(dir+"/part", dir+"/done")))
 	time.Sleep(400 * time.Millisecond) // the mount waits longer between its attempts
 	serveMounts(t, first)
-	must(first.Save(t.Context(), "data"))
+	must(save(first))
 	c.Status("mm1", model.NodeDown)
 	c.Run("db.2", "/test/db", "mm2")
 	dir, err = next.Mount(t.Context(), "data")

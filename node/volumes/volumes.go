@@ -199,12 +199,15 @@ func (v *Service) MountLost(name string, pid int) bool {
 	return vol != nil && !vol.Local && v.spec(vol.Identity()).LostBy(pid)
 }
 
-// Save implements agent.Volumes.
+// Save implements agent.Volumes. It does not ask the state, which may lack the volume just after the node's start.
 func (v *Service) Save(ctx context.Context, name string) error {
-	if vol := state.Volumes.Get(v.Store.Snapshot(), name); vol != nil {
-		return v.spec(vol.Identity()).Save(ctx)
+	mounts, err := mount.List(v.stateDir())
+	for _, m := range mounts {
+		if model.VolumeName(m.Volume) == name {
+			err = errors.Join(err, m.Save(ctx))
+		}
 	}
-	return nil
+	return err
 }
 
 // clientEnv is a variable of the node's environment. With "kernel" volumes are
