@@ -93,7 +93,7 @@ func opOpen(c *compound) proto.Status {
 	case file.Kind != proto.Reg:
 		return proto.ErrWrongType
 	}
-	if !created && a.claim != proto.ClaimPrevious && !c.mayOpen(file, a.access) {
+	if !created && (a.claim != proto.ClaimPrevious && !c.mayOpen(file, a.access) || a.truncates() && !c.mayOpen(file, proto.AccessWrite)) {
 		return proto.ErrAccess
 	}
 	sid, st := c.x.open(c.client, file.Ino, a)
@@ -200,10 +200,15 @@ func (c *compound) openName(d store.Attr, a openArgs) (f store.Attr, created boo
 	return f, a.how >= proto.Exclusive, proto.OK // a repeated exclusive create
 }
 
-// truncateOnOpen truncates an existing file if the request sets a size of zero (UNCHECKED4, RFC
+// truncates reports whether the request sets the size of an existing file to zero (UNCHECKED4, RFC
 // 8881 section 18.16.3).
+func (a openArgs) truncates() bool {
+	return a.create && a.how == proto.Unchecked && a.set.Mask.Has(proto.AttrSize) && a.set.Size == 0
+}
+
+// truncateOnOpen truncates an existing file if the request says so.
 func (c *compound) truncateOnOpen(f store.Attr, a openArgs, created bool) proto.Status {
-	if created || !a.create || a.how != proto.Unchecked || !a.set.Mask.Has(proto.AttrSize) || a.set.Size != 0 {
+	if created || !a.truncates() {
 		return proto.OK
 	}
 	defer c.changedData(f.Ino)

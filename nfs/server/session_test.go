@@ -8,6 +8,7 @@ import (
 	"appliance/nfs/lockrange"
 	"appliance/nfs/proto"
 	"appliance/nfs/rpc"
+	"appliance/nfs/store"
 	"appliance/nfs/xdr"
 )
 
@@ -147,6 +148,10 @@ func TestClientIdentity(t *testing.T) {
 
 // open opens or creates a file in the root directory.
 func open(name string, access uint32) func(*xdr.Encoder) {
+	return openWith(name, access, proto.SetAttr{})
+}
+
+func openWith(name string, access uint32, set proto.SetAttr) func(*xdr.Encoder) {
 	return func(e *xdr.Encoder) {
 		e.U32(proto.OpPutrootfh)
 		e.U32(proto.OpOpen)
@@ -157,7 +162,7 @@ func open(name string, access uint32) func(*xdr.Encoder) {
 		e.String("owner")
 		e.U32(1)
 		e.U32(proto.Unchecked)
-		proto.SetAttr{}.Encode(e)
+		set.Encode(e)
 		e.U32(proto.ClaimNull)
 		e.String(name)
 	}
@@ -190,6 +195,27 @@ func TestOpenAfterReclaimComplete(t *testing.T) {
 	}
 	if st, _ := w.call(2, open("f", proto.AccessBoth)); st != proto.OK {
 		t.Fatalf("after a late reclaim: %v", st)
+	}
+}
+
+// An OPEN for reading may truncate, like open(2) with O_RDONLY, O_CREAT and O_TRUNC.
+func TestTruncationByOpenNeedsWritePermission(t *testing.T) {
+	w := newWire(t, t.TempDir())
+	w.join("a")
+	f, _, err := w.x.vol.Create(store.Root, "f", store.Record{Kind: proto.Reg, Set: proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: 0o644}})
+	must(t, err)
+	_, err = w.x.vol.Write(f.Ino, 0, []byte("data"), false, store.Origin{})
+	must(t, err)
+	for _, by := range []struct {
+		uid  uint32
+		want proto.Status
+		size uint64
+	}{{1000, proto.ErrAccess, 4}, {0, proto.OK, 0}} {
+		w.seq++
+		st, _ := w.raw(w.requestOf(by.uid, w.seq, 2, openWith("f", proto.AccessRead, proto.SetAttr{Mask: proto.Bits(proto.AttrSize)})))
+		if a, err := w.x.vol.Attr(f.Ino); st != by.want || a.Size != by.size {
+			t.Errorf("user %d: %v, and %d bytes are left: %v", by.uid, st, a.Size, err)
+		}
 	}
 }
 

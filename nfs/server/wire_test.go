@@ -151,7 +151,12 @@ func (w *wire) createSession(client uint64, flags uint32, fore, back proto.Chann
 
 // request builds a COMPOUND of the session with the given slot sequence number.
 func (w *wire) request(seq uint32, n int, ops func(e *xdr.Encoder)) []byte {
-	return record(n+1, func(e *xdr.Encoder) {
+	return w.requestOf(0, seq, n, ops)
+}
+
+// requestOf is request for another user than root.
+func (w *wire) requestOf(uid, seq uint32, n int, ops func(e *xdr.Encoder)) []byte {
+	return recordOf(uid, n+1, func(e *xdr.Encoder) {
 		e.U32(proto.OpSequence)
 		e.Fixed(w.sess[:])
 		e.U32(seq)
