@@ -78,18 +78,30 @@ func (v *Service) makeLocal(ctx context.Context, vol *model.Volume) (string, err
 			return "", v.sizeError(vol, err)
 		}
 	}
-	err := os.Mkdir(dir, 0o777)
-	if err == nil { // like the root of a shared volume: the app has any user
-		if uid, gid := firstOwner(v.Store.Snapshot(), vol.Name); uid != 0 {
-			err = os.Chown(dir, int(uid), int(gid))
-		}
-		err = errors.Join(err, os.Chmod(dir, 0o777), durable.SyncDir(filepath.Dir(dir)))
-	}
-	if err != nil && !os.IsExist(err) {
+	if err := v.makeRoot(vol, dir); err != nil {
 		return "", err
 	}
 	v.remember(id)
 	return dir, nil
+}
+
+// makeRoot creates the directory of a local volume if it is missing. It has no permissions until it has its owner, so the next
+// call completes one that was interrupted.
+func (v *Service) makeRoot(vol *model.Volume, dir string) error {
+	if err := os.Mkdir(dir, 0); os.IsExist(err) {
+		if st, err := os.Stat(dir); err != nil || st.Mode().Perm() != 0 || v.had(vol.Identity()) {
+			return err
+		}
+	} else if err != nil {
+		return err
+	}
+	if uid, gid := firstOwner(v.Store.Snapshot(), vol.Name); uid != 0 {
+		if err := os.Chown(dir, int(uid), int(gid)); err != nil {
+			return err
+		}
+	}
+	// Like the root of a shared volume: the app has any user.
+	return errors.Join(os.Chmod(dir, 0o777), durable.SyncDir(dir), durable.SyncDir(filepath.Dir(dir)))
 }
 
 // askedSize returns the largest size in bytes that a task of this node names for a volume, 0 if none does.
@@ -128,7 +140,7 @@ func (v *Service) mountSized(ctx context.Context, vol *model.Volume) error {
 	own, want := v.fileSystem(vol.Identity()), v.askedSize(vol.Name)
 	has, err := own.Size()
 	if errors.Is(err, fs.ErrNotExist) {
-		want, err = cmp.Or(want, int64(vol.MaxBytes)), nil
+		want, err = cmp.Or(want, int64(vol.MaxBytes)), own.DropUnfinished()
 	}
 	if err == nil {
 		err = v.checkRoom(vol.Name, has, want)

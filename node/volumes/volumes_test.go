@@ -372,6 +372,9 @@ func TestLocalVolumeWithASize(t *testing.T) {
 	if _, err := start("db.1", 100); model.CodeOf(err) != model.CodeExhausted {
 		t.Fatal("a size that takes the reserve of the disk:", err)
 	}
+	if err := os.WriteFile(v.fileSystem(row().Identity()).File+".new", make([]byte, 100<<20), 0o600); err != nil { // as after a crash
+		t.Fatal(err)
+	}
 	dir, err := start("db.2", 32)
 	if err != nil {
 		t.Fatal(err)
@@ -527,5 +530,18 @@ func TestNewVolumeBelongsToItsWriter(t *testing.T) {
 	var st syscall.Stat_t
 	if err = errors.Join(err, syscall.Stat(dir, &st)); err != nil || st.Uid != 999 || st.Gid != 998 {
 		t.Errorf("the local one belongs to %d:%d: %v", st.Uid, st.Gid, err)
+	}
+	// The node has ended just after it made the directory.
+	if err := errors.Join(os.Remove(v.mark(filepath.Base(dir))), os.Remove(dir), os.Mkdir(dir, 0)); err != nil {
+		t.Fatal(err)
+	}
+	_, err = v.Mount(t.Context(), "local")
+	if err = errors.Join(err, syscall.Stat(dir, &st)); err != nil || st.Uid != 999 || st.Mode&0o777 != 0o777 {
+		t.Errorf("after a crash it belongs to %d, with mode %o: %v", st.Uid, st.Mode, err)
+	}
+	err = os.Chmod(dir, 0)
+	_, again := v.Mount(t.Context(), "local")
+	if err = errors.Join(err, again, syscall.Stat(dir, &st)); err != nil || st.Mode&0o777 != 0 {
+		t.Errorf("the mode that the app has set becomes %o: %v", st.Mode, err)
 	}
 }

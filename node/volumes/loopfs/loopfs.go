@@ -75,6 +75,9 @@ func (fs FS) Create(ctx context.Context, size int64) error {
 
 func (fs FS) unfinished() string { return fs.File + ".new" }
 
+// DropUnfinished frees the disk space that a crash during Create has left in use.
+func (fs FS) DropUnfinished() error { return os.RemoveAll(fs.unfinished()) }
+
 // inPlace asks that changes of an empty file need no new disk space, like chattr +C. btrfs would put them elsewhere, and
 // fail when others have filled the disk. Most other file systems refuse the flag, and do not need it.
 func inPlace(f *os.File) {
@@ -328,5 +331,5 @@ func (fs FS) Remove() (int64, error) {
 		}
 	}
 	size, _ := fs.Size() // 0 if it is missing
-	return size, errors.Join(os.RemoveAll(fs.File), os.RemoveAll(fs.unfinished()), os.RemoveAll(fs.Dir))
+	return size, errors.Join(os.RemoveAll(fs.File), fs.DropUnfinished(), os.RemoveAll(fs.Dir))
 }
