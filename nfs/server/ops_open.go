@@ -225,7 +225,7 @@ func (x *export) open(cl *client, ino store.Ino, a openArgs) (sid proto.Stateid,
 		return sid, proto.ErrExpired
 	}
 	var mine *openState
-	for _, o := range x.file(ino).openList() {
+	for _, o := range x.files[ino].openList() {
 		if o.c == cl && o.owner == a.owner {
 			mine = o
 			continue
