@@ -227,6 +227,10 @@ func (w *writer) around(ctx context.Context, apps []hooked, volumes []string) er
 		case refused != nil:
 			w.lack("before:"+h.name(), refused)
 		default:
+			if err := held.kept(); err != nil { // it may be released by now, and then nobody knows of this app
+				w.lack("before:"+h.name(), err)
+				continue
+			}
 			prepared = append(prepared, h)
 			if len(h.hooks.Before) > 0 {
 				w.hook("before", h.name(), func() error { return held.run(ctx, h.in, h.hooks.Before, h.hooks.Limit()) })

@@ -235,3 +235,29 @@ func TestCommandThatTakesTooLong(t *testing.T) {
 		}
 	})
 }
+
+// The leader has run the commands after the copy and released the lease, so nobody would let the second app go on.
+func TestMasterThatHasLostTheLeaseFreezesNoFurtherApp(t *testing.T) {
+	withFrozenApp(t, func(c *frozen) {
+		c.Observe("db.1", model.TaskKilled, nil)
+		for app, hooks := range map[string]*model.BackupHooks{"db": {Before: []string{"dump"}}, "web": freezing} {
+			c.Deploy(model.AppSpec{ID: "/test/" + app, Instances: 1, Backup: hooks, Volumes: []model.VolumeMount{{Name: "both", Path: "/data", Shared: true}}})
+			c.Run(app+".2", "/test/"+app, "agent")
+		}
+		a := c.master("a")
+		reach := a.Exec // it loses the other masters, but not the agent
+		a.Exec = func(ctx context.Context, in *model.Task, epoch uint64, args []string, stderr io.Writer) (int, error) {
+			if args[0] == "dump" {
+				return 0, sleep.For(ctx, 5*time.Minute)
+			}
+			return reach(ctx, in, epoch, args, stderr)
+		}
+		contact := &member{cluster: c}
+		a.Proposer = contact
+		defer c.master("leader").lead()()
+		lacks := a.backUp()
+		contact.cut.Store(true)
+		c.after(time.Hour, "thaw by leader")
+		lacks("without:before:/test/web", "without:before:/test/db")
+	})
+}
