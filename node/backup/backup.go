@@ -221,12 +221,17 @@ func (s *Service) Create(ctx context.Context, p Place, keep int, report func(str
 	}
 	defer storage.Close()
 	b, err := s.create(ctx, p, storage, keep, report)
+	if err != nil && b.Advice() != "" {
+		report(strings.TrimPrefix(b.Advice(), "; "))
+	}
 	switch err = p.explain(err); {
+	case ctx.Err() != nil && b.Advice() != "":
+		s.failed(context.WithoutCancel(ctx), p, b, "it was interrupted")
 	case ctx.Err() != nil: // the user has interrupted it
 	case err != nil:
-		s.failed(ctx, p, b, err.Error()+b.Advice())
+		s.failed(ctx, p, b, err.Error())
 	case b.Flaws() != "":
-		s.failed(ctx, p, b, "the last one is not complete: "+b.Flaws()+" (the log of the master that made it says why)"+b.Advice()) // what a hook prints may be secret
+		s.failed(ctx, p, b, "the last one is not complete: "+b.Flaws()+" (the log of the master that made it says why)") // what a hook prints may be secret
 	}
 	return b, err
 }
@@ -242,6 +247,7 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 	repo.Owner = s.Node
 	err = repo.Locked(ctx, false, func(ctx context.Context) error {
 		made, err := s.write(ctx, repo, report)
+		b.Missing = describe(made).Missing // for Advice, also if it fails
 		if err != nil {
 			return err
 		}
@@ -304,11 +310,11 @@ func (p Place) storedBut(b Backup, what string, why error) error {
 	return out
 }
 
-// failed records a failure for the doctor. Until a first backup is stored the user is present, and may only have mistyped.
+// failed records a failure and its advice for the doctor. Until a first backup is stored the user is present, and may only have mistyped.
 func (s *Service) failed(ctx context.Context, p Place, b Backup, why string) {
 	for c := range state.Clusters.All(s.Store.Snapshot()) {
-		if b.ID != "" || c.BackupFailed != "" || !c.BackedUp.IsZero() {
-			s.record(ctx, &command.RecordBackup{At: time.Now().UTC(), Where: p.Repository, Failed: fmt.Sprintf("%.500s", why)})
+		if b.ID != "" || b.Advice() != "" || c.BackupFailed != "" || !c.BackedUp.IsZero() {
+			s.record(ctx, &command.RecordBackup{At: time.Now().UTC(), Where: p.Repository, Failed: fmt.Sprintf("%.500s%.500s", why, b.Advice())})
 		}
 	}
 }

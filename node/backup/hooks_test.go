@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -398,6 +400,41 @@ func TestRestoreNamesAppsThatMayBeFrozen(t *testing.T) {
 	for volume, want := range map[string][]string{"wiki": {"/test/wiki"}, "db": nil} {
 		if out, err := lost.RestoreVolume(t.Context(), at, "", volume, quiet); err != nil || !slices.Equal(out.Frozen, want) {
 			t.Errorf("%s: %+v %v", volume, out, err)
+		}
+	}
+}
+
+// The app needs its user, whatever else has become of the backup.
+func TestAppThatStaysFrozenIsAlwaysNamed(t *testing.T) {
+	for _, end := range []string{"interrupted", "failed", "with many flaws"} {
+		at, m := Place{Repository: t.TempDir(), Password: "correct horse"}, newMaster(t, "m")
+		m.volume(t, "db", "text")
+		m.Must(&command.RegisterNode{Node: model.Node{ID: "id-agent", Name: "agent", Role: model.RoleAgent, Addr: "10.0.0.9", Status: model.NodeReady, Level: command.Speaks}})
+		m.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Explicit: true, Volumes: []model.VolumeMount{{Name: "db", Path: "/data"}}, Backup: freezing})
+		m.Run("db.1", "/test/db", "agent")
+		for i := 0; i < 30 && end == "with many flaws"; i++ {
+			m.Must(&command.PutVolume{Volume: model.Volume{Name: fmt.Sprint("on-a-lost-master-", i), Primary: "gone"}})
+		}
+		ctx, interrupt := context.WithCancel(t.Context())
+		m.Exec = func(_ context.Context, _ *model.Task, _ uint64, args []string, _ io.Writer) (int, error) {
+			switch {
+			case args[0] == "thaw":
+				return 1, nil
+			case end == "interrupted":
+				interrupt()
+			case end == "failed":
+				return 0, os.Remove(filepath.Join(at.Repository, "config"))
+			}
+			return 0, nil
+		}
+		said := ""
+		_, err := m.Create(ctx, at, 0, func(line string) { said += line })
+		interrupt()
+		if c := slices.Collect(state.Clusters.All(m.Cluster.Store.Snapshot()))[0]; !strings.Contains(c.BackupFailed, stillFrozen("/test/db")) {
+			t.Errorf("%s: the doctor says %q", end, c.BackupFailed)
+		}
+		if (err == nil) != (end == "with many flaws") || err != nil && !strings.Contains(said, stillFrozen("/test/db")) {
+			t.Errorf("%s: the command says %q, %v", end, said, err)
 		}
 	}
 }

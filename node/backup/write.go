@@ -32,6 +32,7 @@ type writer struct {
 	hooks  sync.Mutex // for report and tags, while commands of several apps run
 }
 
+// write stores all files of a backup. The snapshot has its tags also after an error.
 func (s *Service) write(ctx context.Context, repo *restic.Repository, report func(string)) (restic.Snapshot, error) {
 	made := restic.Snapshot{Time: time.Now().UTC(), Username: "root", Program: "appliance " + s.Version}
 	if err := s.Sync(ctx); err != nil {
@@ -51,11 +52,11 @@ func (s *Service) write(ctx context.Context, repo *restic.Repository, report fun
 		func() error { return w.images(ctx, earlier) },
 		func() error { return w.volumes(ctx) },
 	} {
-		if err := part(); err != nil {
+		err := part()
+		if made.Tags = w.tags; err != nil {
 			return made, err
 		}
 	}
-	made.Tags = w.tags
 	return repo.Prepare(ctx, made, w.files)
 }
 
