@@ -435,10 +435,17 @@ func (n *Node) exec(ctx context.Context, t *model.Task, spec runtime.ExecSpec) (
 	return n.agent.Exec(ctx, t, &release.Spec, spec)
 }
 
+// save makes the changes of one of this node's tasks durable.
+func (n *Node) save(ctx context.Context, t *model.Task) {
+	if release := state.Releases.Get(n.store.Snapshot(), model.ReleaseKey(t.App, t.Release)); n.agent != nil && release != nil {
+		n.agent.Save(ctx, t, &release.Spec)
+	}
+}
+
 func (n *Node) openAPI(context.Context) error {
 	n.logs = &tasklogs.Reader{Node: n.cfg.ID, Dir: n.cfg.Dir("agent"), Store: n.store, Client: n.dialer.BulkClient()}
 	n.rpc.Handle("GET "+tasklogs.PathLogs, n.logs)
-	n.shell = &shell.Server{Node: n.cfg.ID, Master: n.voter != nil, Store: n.store, Client: n.dialer.BulkClient(), Run: n.exec, Runtime: n.runtime}
+	n.shell = &shell.Server{Node: n.cfg.ID, Master: n.voter != nil, Store: n.store, Client: n.dialer.BulkClient(), Run: n.exec, Save: n.save, Runtime: n.runtime}
 	n.rpc.Handle("POST "+shell.PathExec, wire.MastersOnly(n.shell))
 	admission := &api.Admission{Next: core.Applied{Next: n.proposer, Store: n.store}, Store: n.store, Admit: sched.Admit, Fetch: n.fetcher.Fetch,
 		Sync: n.apiCluster().Sync, Images: images.Configs{Index: images.Index{Store: n.store}, Blobs: n.blobs}}

@@ -58,6 +58,21 @@ func (w *worker) saveVolumes(ctx context.Context) {
 	}
 }
 
+// Save makes the changes durable that only this node has of the volumes of a task. spec is that of its release. It waits for
+// their servers as long as the end of a task does.
+func (a *Agent) Save(ctx context.Context, t *model.Task, spec *model.AppSpec) {
+	limited, cancel := context.WithTimeout(ctx, saveTimeout)
+	defer cancel()
+	for _, c := range a.claims(t, spec) {
+		if a.cfg.Volumes == nil || c.ReadOnly {
+			continue
+		}
+		if err := a.cfg.Volumes.Save(limited, c.Volume); err != nil && ctx.Err() == nil {
+			a.cfg.Log.Warn("the last changes of a task are not durable yet", "task", t.ID, "volume", c.Volume, "err", err)
+		}
+	}
+}
+
 // withdraw keeps requests away from a task that is ready.
 func (w *worker) withdraw(why string) {
 	w.setIf(func(st *model.TaskStatus) bool {

@@ -26,17 +26,22 @@ const (
 const killTime = 5 * time.Second
 
 // run is Run. Before a command of Server.Command it kills the previous one, which a crash of this node may have left: that
-// must not freeze an app after this one has let it go on.
+// must not freeze an app after this one has let it go on. Afterwards it saves what the app has written.
 func (s *Server) run(ctx context.Context, t *model.Task, spec runtime.ExecSpec) (int, error) {
 	if s.superseded(spec.Env) {
 		return 0, model.Errorf(model.CodeUnavailable, "another master runs the commands of a backup now")
 	}
-	if s.Runtime != nil && slices.Contains(spec.Env, hookEnv) {
+	hook := slices.Contains(spec.Env, hookEnv)
+	if s.Runtime != nil && hook {
 		if st, err := s.Runtime.Inspect(ctx, t.Status.Container); err == nil && st.Pid != 0 { // else Run says why
 			killHooks(ctx, st.Pid)
 		}
 	}
-	return s.Run(ctx, t, spec)
+	code, err := s.Run(ctx, t, spec)
+	if hook && err == nil && s.Save != nil {
+		s.Save(ctx, t)
+	}
+	return code, err
 }
 
 // superseded reports whether a command is of a master that has lost model.HookLease to one that still has it. A master that is

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -60,5 +61,21 @@ func TestCommandOnAnyNode(t *testing.T) {
 	other.Close()
 	if _, err := master.Command(t.Context(), state.Tasks.Get(c.Store.Snapshot(), "tb"), 1, []string{"dump"}, new(strings.Builder)); model.CodeOf(err) != model.CodeUnavailable {
 		t.Errorf("a node that is away: %v", err)
+	}
+}
+
+// The copy begins as soon as the command has ended, while its node may still have changes that no master has.
+func TestCommandEndsAfterItsChangesAreSaved(t *testing.T) {
+	var did []string
+	s := &Server{Node: "id-a", Store: commandtest.New().Store,
+		Save: func(_ context.Context, t *model.Task) { did = append(did, "save "+t.ID) },
+		Run: func(_ context.Context, _ *model.Task, s runtime.ExecSpec) (int, error) {
+			did = append(did, s.Args[0])
+			return 0, nil
+		}}
+	task := &model.Task{ID: "ta", Node: "id-a"}
+	_, _ = s.run(t.Context(), task, runtime.ExecSpec{Args: []string{"of a user"}})
+	if _, err := s.Command(t.Context(), task, 1, []string{"dump"}, new(strings.Builder)); err != nil || !slices.Equal(did, []string{"of a user", "dump", "save ta"}) {
+		t.Errorf("%q, %v", did, err)
 	}
 }
