@@ -357,7 +357,20 @@ func (d *delegation) deliver(by Caller, f *File) error {
 // flush returns when all changes until now are durable.
 func (d *delegation) flush(by Caller) error {
 	d.mu.Lock()
-	last := d.next - 1
+	return d.flushUpTo(by, d.next-1)
+}
+
+// save is flush for Client.Save.
+func (d *delegation) save(by Caller, id uint64) error {
+	d.mu.Lock()
+	if id == 0 || id != d.saving.id {
+		d.saving.id, d.saving.last = id, d.next-1
+	}
+	return d.flushUpTo(by, d.saving.last)
+}
+
+// flushUpTo returns when all changes up to the one with the number last are durable. It is called with mu held, and releases it.
+func (d *delegation) flushUpTo(by Caller, last uint32) error {
 	for len(d.queue) > 0 && int32(d.queue[0].no-last) <= 0 {
 		if int32(last-d.sure) >= 0 {
 			d.start() // the reply may be here already

@@ -200,14 +200,16 @@ func (c *Client) Sync(by Caller, dir []byte) error {
 	return err
 }
 
-// Save returns when all changes of a delegation are durable. If there are none, it needs no server.
-func (c *Client) Save(by Caller) error {
+// Save returns when all changes of a delegation are durable. If there are none, it needs no server. A call that
+// repeats the previous one, with the same id other than 0, does not wait for changes that were made in between: beside a program
+// that keeps writing, short attempts would never succeed.
+func (c *Client) Save(by Caller, id uint64) error {
 	if err := c.mode.enter(by); err != nil {
 		return err
 	}
 	defer c.mode.leave()
 	if d := c.own.Load(); d != nil {
-		return d.flush(by)
+		return d.save(by, id)
 	}
 	return nil
 }

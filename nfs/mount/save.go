@@ -2,6 +2,7 @@ package mount
 
 import (
 	"context"
+	"math/rand/v2"
 	"time"
 
 	"appliance/nfs/client"
@@ -11,7 +12,8 @@ import (
 )
 
 const (
-	// saveCommand is the ioctl(2) of Save. An fsync of the mount point would take its errors from the apps.
+	// saveCommand is the ioctl(2) of Save; its argument is the id for client.Client.Save. An fsync of the mount point would take
+	// its errors from the apps.
 	saveCommand = 0xa9f1
 	saveTry     = 250 * time.Millisecond // then it returns EINTR, so that no thread stays behind while the server is away
 )
@@ -37,8 +39,8 @@ func save(ctx context.Context, target string) error {
 		return err
 	}
 	defer unix.Close(fd)
-	for ctx.Err() == nil {
-		if err := unix.IoctlSetInt(fd, saveCommand, 0); err == unix.ENOTTY { // the process of an older release
+	for id := rand.Int(); ctx.Err() == nil; {
+		if err := unix.IoctlSetInt(fd, saveCommand, id); err == unix.ENOTTY { // the process of an older release
 			return nil
 		} else if err != unix.EINTR {
 			return err
@@ -54,5 +56,5 @@ func (fs *fileSystem) Ioctl(in *fuse.IoctlIn, _ *fuse.IoctlOut) fuse.Status {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), saveTry)
 	defer cancel()
-	return status(fs.c.Save(client.Caller{C: ctx.Done()}))
+	return status(fs.c.Save(client.Caller{C: ctx.Done()}, in.Arg))
 }

@@ -3,9 +3,16 @@ package mount
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io"
+	"net"
 	"os"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"appliance/raft/sleep"
 
 	"golang.org/x/sys/unix"
 )
@@ -35,6 +42,64 @@ func TestSavedChangesNeedNoHost(t *testing.T) {
 	st.awaitExit(t.Context())
 	v.start()
 	wantContent(t, v.mount(1)+"/f", "result")
+}
+
+// Another program goes on writing, and each reply takes longer than one try.
+func TestSaveDoesNotWaitForLaterChanges(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	s := v.spec(1)
+	var late atomic.Bool
+	s.Kernel, s.Endpoint = false, lateReplies(t, s.Endpoint, &late)
+	must(t, Mount(t.Context(), s))
+	dir := v.mount(1)
+	v.alone(1)
+	late.Store(true)
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	var writer sync.WaitGroup
+	must(t, os.Mkdir(dir+"/result", 0o755))
+	writer.Go(func() {
+		for i := 0; sleep.For(ctx, 10*time.Millisecond) == nil; i++ {
+			if err := os.Mkdir(fmt.Sprint(dir, "/later", i), 0o755); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	if err := s.Save(ctx); err != nil {
+		t.Error(err)
+	}
+	late.Store(false)
+	cancel()
+	writer.Wait()
+}
+
+// lateReplies returns the socket of a relay to an endpoint. While late is set, it keeps replies back for longer than saveTry.
+func lateReplies(t *testing.T, endpoint string, late *atomic.Bool) string {
+	ln, err := net.Listen("unix", endpoint+".late")
+	must(t, err)
+	var relays sync.WaitGroup
+	t.Cleanup(func() { ln.Close(); relays.Wait() })
+	relays.Go(func() {
+		for near, err := ln.Accept(); err == nil; near, err = ln.Accept() {
+			far, err := net.Dial("unix", endpoint)
+			if err != nil {
+				near.Close()
+				continue
+			}
+			relays.Go(func() { defer far.Close(); io.Copy(far, near) })
+			relays.Go(func() {
+				defer near.Close()
+				buf := make([]byte, 1<<20)
+				for n, err := far.Read(buf); err == nil; n, err = far.Read(buf) {
+					if late.Load() {
+						time.Sleep(saveTry + 50*time.Millisecond)
+					}
+					near.Write(buf[:n])
+				}
+			})
+		}
+	})
+	return ln.Addr().String()
 }
 
 // The end of a task must not wait for a server to which the host has nothing to send.

@@ -37,38 +37,36 @@ const (
 
 // saveVolumes makes the last changes of a task durable. Once it has ended, the node may be fenced before it has sent them.
 func (w *worker) saveVolumes(ctx context.Context) {
-	limited, cancel := context.WithTimeout(ctx, saveTimeout)
-	defer cancel()
-	for _, c := range w.a.claims(&w.task, &w.spec) {
-		if w.a.cfg.Volumes == nil || c.ReadOnly {
-			continue
-		}
-		saved := make(chan error, 1)
-		go func() { saved <- w.a.cfg.Volumes.Save(limited, c.Volume) }()
-		var err error
-		select {
-		case err = <-saved:
-		case <-time.After(slowSave):
-			w.withdraw("it has ended, and its last changes to volume " + c.Volume + " are being saved")
-			err = <-saved
-		}
-		if err != nil && ctx.Err() == nil {
-			w.log.Warn("the last changes of a task that were not synced may be lost", "volume", c.Volume, "err", err)
-		}
-	}
+	w.a.save(ctx, &w.task, &w.spec, func(volume string) {
+		w.withdraw("it has ended, and its last changes to volume " + volume + " are being saved")
+	})
 }
 
 // Save makes the changes durable that only this node has of the volumes of a task. spec is that of its release. It waits for
 // their servers as long as the end of a task does.
 func (a *Agent) Save(ctx context.Context, t *model.Task, spec *model.AppSpec) {
+	a.save(ctx, t, spec, func(string) {})
+}
+
+// save calls slow for each volume that takes longer than slowSave.
+func (a *Agent) save(ctx context.Context, t *model.Task, spec *model.AppSpec, slow func(volume string)) {
 	limited, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
 	for _, c := range a.claims(t, spec) {
 		if a.cfg.Volumes == nil || c.ReadOnly {
 			continue
 		}
-		if err := a.cfg.Volumes.Save(limited, c.Volume); err != nil && ctx.Err() == nil {
-			a.cfg.Log.Warn("the last changes of a task are not durable yet", "task", t.ID, "volume", c.Volume, "err", err)
+		saved := make(chan error, 1)
+		go func() { saved <- a.cfg.Volumes.Save(limited, c.Volume) }()
+		var err error
+		select {
+		case err = <-saved:
+		case <-time.After(slowSave):
+			slow(c.Volume)
+			err = <-saved
+		}
+		if err != nil && ctx.Err() == nil {
+			a.cfg.Log.Warn("the last changes of a task that were not synced may be lost", "task", t.ID, "volume", c.Volume, "err", err)
 		}
 	}
 }
