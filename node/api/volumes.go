@@ -242,10 +242,11 @@ func checkAppSizes(snap *state.Snapshot, in *ResizeVolume) error {
 	if v := state.Volumes.Get(snap, in.Name); v == nil || v.Local {
 		return nil
 	}
-	for t := range state.Tasks.All(snap) {
-		if !t.Live() {
-			continue
-		}
+	tasks := slices.DeleteFunc(slices.Collect(state.Tasks.All(snap)), func(t *model.Task) bool { return !t.Live() })
+	for a := range state.Apps.All(snap) { // the first instance of each, which it may not have at the moment
+		tasks = append(tasks, &model.Task{App: a.ID, Release: a.Release})
+	}
+	for _, t := range tasks {
 		for _, c := range command.Claims(snap, t) {
 			if c.Volume == in.Name && !c.ReadOnly && in.MaxBytes < uint64(c.Size)<<20 {
 				return model.Errorf(model.CodeConflict, "volume %s cannot have this limit", in.Name).
