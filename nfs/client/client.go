@@ -76,8 +76,10 @@ type Client struct {
 	opens     map[*openState]bool
 	files     map[uint64]*File
 	nextOwn   uint64
-	pending   atomic.Int64 // bytes written and not committed
-	commitDue atomic.Bool  // see commitSoon
+	saving    saving[uint64] // by the numbers of writes
+	written   atomic.Uint64  // number of the last write that became pending
+	pending   atomic.Int64   // bytes written and not committed
+	commitDue atomic.Bool    // see commitSoon
 
 	leases   dirLeases
 	versions dataVersions

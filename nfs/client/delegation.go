@@ -84,11 +84,7 @@ type delegation struct {
 
 	gathering  time.Time // when the first change was made that has not been sent
 	extensible bool      // the last change is a write that was never sent, also not before a restart of the server
-
-	saving struct { // the last call of Client.Save
-		id   uint64
-		last uint32 // the change for which it waits
-	}
+	saving     saving[uint32]
 }
 
 type change struct {

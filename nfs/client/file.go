@@ -71,6 +71,7 @@ func (l *heldLocks) add(r lockrange.Range) {
 
 // pendingWrite is uncommitted data, which a restart of the server may lose. Guarded by File.mu.
 type pendingWrite struct {
+	no     uint64 // see Client.written
 	off    uint64
 	data   []byte // nil when it is not pending any more
 	verf   [8]byte

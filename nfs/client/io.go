@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"slices"
 
 	"appliance/nfs/buffer"
@@ -116,6 +117,7 @@ func (f *File) writeOnce(by Caller, off uint64, data []byte) error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		if f.open != nil { // else the caller was killed, and has closed the file
+			w.no = f.c.written.Add(1)
 			f.pending = append(f.pending, w)
 			f.c.pending.Add(int64(n))
 			f.c.commitSoon()
@@ -144,7 +146,22 @@ func (c *Client) commitSoon() {
 }
 
 // commitAll commits all files.
-func (c *Client) commitAll(by Caller) error {
+func (c *Client) commitAll(by Caller) error { return c.commitIf(by, func(*File) bool { return true }) }
+
+// commitEarlier is Save without a delegation.
+func (c *Client) commitEarlier(by Caller, id uint64) error {
+	c.smu.Lock()
+	last := c.saving.upTo(id, c.written.Load())
+	c.smu.Unlock()
+	return c.commitIf(by, func(f *File) bool {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		return len(f.pending) > 0 && f.pending[0].no <= last
+	})
+}
+
+// commitIf commits the files for which wanted returns true.
+func (c *Client) commitIf(by Caller, wanted func(*File) bool) error {
 	c.smu.Lock()
 	var fs []*File
 	for _, f := range c.files {
@@ -154,8 +171,8 @@ func (c *Client) commitAll(by Caller) error {
 	c.smu.Unlock()
 	var first error
 	for _, f := range fs {
-		if err := f.commit(Caller{C: by.C, Fatal: by.Fatal}); err != nil && first == nil {
-			first = err
+		if wanted(f) {
+			first = cmp.Or(first, f.commit(Caller{C: by.C, Fatal: by.Fatal}))
 		}
 		c.drop(f)
 	}

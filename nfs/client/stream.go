@@ -363,10 +363,7 @@ func (d *delegation) flush(by Caller) error {
 // save is flush for Client.Save.
 func (d *delegation) save(by Caller, id uint64) error {
 	d.mu.Lock()
-	if id == 0 || id != d.saving.id {
-		d.saving.id, d.saving.last = id, d.next-1
-	}
-	return d.flushUpTo(by, d.saving.last)
+	return d.flushUpTo(by, d.saving.upTo(id, d.next-1))
 }
 
 // flushUpTo returns when all changes up to the one with the number last are durable. It is called with mu held, and releases it.

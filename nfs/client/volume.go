@@ -200,9 +200,9 @@ func (c *Client) Sync(by Caller, dir []byte) error {
 	return err
 }
 
-// Save returns when all changes of a delegation are durable. If there are none, it needs no server. A call that
-// repeats the previous one, with the same id other than 0, does not wait for changes that were made in between: beside a program
-// that keeps writing, short attempts would never succeed.
+// Save returns when all changes are durable, also the writes to files that are still being closed. If there are none, it needs no
+// server. A call that repeats the previous one, with the same id other than 0, does not wait for changes that were made in
+// between: beside a program that keeps writing, short attempts would never succeed.
 func (c *Client) Save(by Caller, id uint64) error {
 	if err := c.mode.enter(by); err != nil {
 		return err
@@ -211,7 +211,21 @@ func (c *Client) Save(by Caller, id uint64) error {
 	if d := c.own.Load(); d != nil {
 		return d.save(by, id)
 	}
-	return nil
+	return c.commitEarlier(by, id)
+}
+
+// saving remembers the last call of Save, and the number of the last change for which it waits.
+type saving[N uint32 | uint64] struct {
+	id   uint64
+	last N
+}
+
+// upTo returns that number for a call. newest is that of the last change until now.
+func (s *saving[N]) upTo(id uint64, newest N) N {
+	if id == 0 || id != s.id {
+		s.id, s.last = id, newest
+	}
+	return s.last
 }
 
 // Lock acquires a byte-range lock, or returns EAGAIN if there is a conflicting one. An owner that

@@ -46,31 +46,41 @@ func TestSavedChangesNeedNoHost(t *testing.T) {
 
 // Another program goes on writing, and each reply takes longer than one try.
 func TestSaveDoesNotWaitForLaterChanges(t *testing.T) {
-	t.Parallel()
-	v := newVolume(t)
-	s := v.spec(1)
-	var late atomic.Bool
-	s.Kernel, s.Endpoint = false, lateReplies(t, s.Endpoint, &late)
-	must(t, Mount(t.Context(), s))
-	dir := v.mount(1)
-	v.alone(1)
-	late.Store(true)
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-	var writer sync.WaitGroup
-	must(t, os.Mkdir(dir+"/result", 0o755))
-	writer.Go(func() {
-		for i := 0; sleep.For(ctx, 10*time.Millisecond) == nil; i++ {
-			if err := os.Mkdir(fmt.Sprint(dir, "/later", i), 0o755); err != nil {
-				t.Error(err)
+	for _, shared := range []bool{false, true} {
+		t.Run(fmt.Sprint("shared=", shared), func(t *testing.T) {
+			t.Parallel()
+			v := newVolume(t)
+			s := v.spec(1)
+			var late atomic.Bool
+			s.Kernel, s.Endpoint = false, lateReplies(t, s.Endpoint, &late)
+			must(t, Mount(t.Context(), s))
+			dir := v.mount(1)
+			if v.alone(1); shared {
+				must(t, os.WriteFile(v.mount(2)+"/other", nil, 0o644))
 			}
-		}
-	})
-	if err := s.Save(ctx); err != nil {
-		t.Error(err)
+			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+			var writers sync.WaitGroup
+			defer writers.Wait()
+			defer cancel()
+			for i := range 4 {
+				f, err := os.Create(fmt.Sprint(dir, "/", i))
+				must(t, err)
+				_, err = f.WriteString("first")
+				must(t, err)
+				writers.Go(func() {
+					for err == nil && sleep.For(ctx, 10*time.Millisecond) == nil {
+						_, err = f.WriteString("later")
+					}
+					if err := errors.Join(err, f.Close()); err != nil {
+						t.Error(err)
+					}
+				})
+			}
+			late.Store(true)
+			defer late.Store(false)
+			must(t, s.Save(ctx))
+		})
 	}
-	late.Store(false)
-	cancel()
-	writer.Wait()
 }
 
 // lateReplies returns the socket of a relay to an endpoint. While late is set, it keeps replies back for longer than saveTry.
@@ -112,6 +122,7 @@ func TestSaveWithoutChangesNeedsNoServer(t *testing.T) {
 	for _, dir := range []string{v.mount(2), v.mount(1), v.mount(2)} {
 		must(t, os.WriteFile(dir+"/f", []byte("shared"), 0o644))
 	}
+	must(t, s.Save(t.Context())) // close(2) does not wait for the commit
 	v.kill()
 	defer v.start()
 	time.Sleep(100 * time.Millisecond) // no attributes are cached any more

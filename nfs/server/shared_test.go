@@ -152,6 +152,29 @@ func TestOldWritesAreNotRepeated(t *testing.T) {
 	})
 }
 
+// A task ends just after a crash has lost its last write: close(2) does not wait for the commit. Its host is fenced then.
+func TestSavedWritesNeedNoHost(t *testing.T) {
+	shared(t, func(r *rig, a *host, f *nfsclient.File) {
+		disk := r.copied()
+		must(t, f.Write(never, 0, []byte("result")))
+		must(t, f.Release(never, "o"))
+		a.cut()
+		r.disk()
+		r.restartWith(disk)
+		if err := a.Save(r.within(time.Second), 0); err != syscall.EINTR {
+			t.Errorf("without a server: %v", err)
+		}
+		a.heal()
+		must(t, a.Save(never, 0))
+		a.cut()
+		defer a.heal()
+		r.crash()
+		must(t, a.Save(r.within(time.Second), 0)) // nothing is left
+		must(t, r.server().Fence("v", "a"))
+		r.wantData(r.file(r.client("b"), "f"), "result")
+	})
+}
+
 // A host misses the grace period. It cannot know who has written since, so its uncommitted data is lost, and it says so.
 func TestLateHostRepeatsNoWrites(t *testing.T) {
 	shared(t, func(r *rig, a *host, f *nfsclient.File) {
