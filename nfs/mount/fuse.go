@@ -259,6 +259,9 @@ func (fs *fileSystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *f
 	by := wait(cancel, &in.InHeader)
 	if in.Valid&fuse.FATTR_LOCKOWNER != 0 {
 		by.Owners = []string{recordOwner(in.LockOwner)}
+		if h := fs.get(in.Fh); in.Valid&fuse.FATTR_FH != 0 && h != nil { // ftruncate(2)
+			by = fs.through(h, by, in.LockOwner)
+		}
 	}
 	set := setAttr(in)
 	if in.Valid&fuse.FATTR_KILL_SUIDGID != 0 {

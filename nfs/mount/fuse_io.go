@@ -83,6 +83,20 @@ func (h *handle) as(by client.Caller, process uint64) client.Caller {
 	return by
 }
 
+// through is handle.as for a request about data. It adds the owners of the record locks that were set through the open file:
+// the kernel names only the process, also if the lock belongs to the open file itself (F_OFD_SETLK).
+func (fs *fileSystem) through(h *handle, by client.Caller, process uint64) client.Caller {
+	by = h.as(by, process)
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	for owner, l := range fs.nodes[h.ino].locks {
+		if l.file == h && !slices.Contains(by.Owners, owner) {
+			by.Owners = append(by.Owners, owner)
+		}
+	}
+	return by
+}
+
 // use remembers a process. Called with mu held.
 func (h *handle) use(owner string) {
 	if !slices.Contains(h.users, owner) {
@@ -131,7 +145,7 @@ func (fs *fileSystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) 
 	}
 	by := wait(cancel, &in.InHeader)
 	if in.ReadFlags&fuse.READ_LOCKOWNER != 0 {
-		n, err := h.f.Read(h.as(by, in.LockOwner), in.Offset, buf)
+		n, err := h.f.Read(fs.through(h, by, in.LockOwner), in.Offset, buf)
 		fs.forget(h, in.Offset, n, false)
 		return n, status(err)
 	}
@@ -158,7 +172,7 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 	}
 	w := wait(cancel, &in.InHeader)
 	if in.WriteFlags&fuse.WRITE_LOCKOWNER != 0 {
-		w = h.as(w, in.LockOwner)
+		w = fs.through(h, w, in.LockOwner)
 	} else {
 		w = h.asAny(w)
 		w.Owners = append(w.Owners, fs.lostBy(h, in.Pid)...)

@@ -83,6 +83,41 @@ func TestKilledServerKeepsLocks(t *testing.T) {
 	}
 }
 
+// A host is suspended until another one has its locks. PHP truncates the file of a session under flock(2) before it writes.
+func TestNoChangeUnderALostLock(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	a, b := v.mount(1), v.mount(2)
+	lost, next := map[string]*os.File{}, map[string]*os.File{}
+	for _, kind := range []string{"fcntl", "ofd", "flock"} {
+		must(t, os.Mkdir(a+"/"+kind, 0o777))
+		lost[kind], next[kind] = openBoth(t, a+"/"+kind, b+"/"+kind)
+		must(t, lockAs(kind, lost[kind]))
+	}
+	st, _ := read(v.spec(1).stateFile())
+	must(t, unix.Kill(st.PID, unix.SIGSTOP))
+	defer unix.Kill(st.PID, unix.SIGCONT)
+	time.Sleep(serverOptions().Lease)
+	for kind, f := range next {
+		soon(t, kind, func() error { return lockAs(kind, f) })
+		_, err := f.WriteAt([]byte("next"), 0)
+		must(t, errors.Join(err, f.Sync()))
+	}
+	must(t, unix.Kill(st.PID, unix.SIGCONT))
+	for kind, f := range lost {
+		_, readErr := f.ReadAt(make([]byte, 1), 0)
+		_, writeErr := f.WriteAt([]byte("late"), 0)
+		for call, err := range map[string]error{"read": readErr, "write": writeErr, "truncate": f.Truncate(0)} {
+			if !errors.Is(err, syscall.EIO) {
+				t.Errorf("%s under a lost lock of %s: %v", call, kind, err)
+			}
+		}
+	}
+	for _, f := range next {
+		wantContent(t, f.Name(), "next")
+	}
+}
+
 // holdLock is the environment variable with the file that a process of the test locks until it is killed.
 const holdLock = "APPLIANCE_TEST_LOCK"
 
