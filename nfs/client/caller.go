@@ -18,6 +18,9 @@ type Caller struct {
 	Fatal func() bool     // called after that: whether the signal kills the caller; nil means it does
 	// Owners are the lock owners under which the caller may have locked the file.
 	Owners []string
+	// Holds reports whether the caller has the locks of another owner, too. It is asked only about those that are lost, also
+	// if that happens while the request waits; nil: it has none.
+	Holds func(owner string) bool
 	// Opener is the open(2) that the caller uses; nil: it hears of lost data only if nobody else has.
 	Opener *Opener
 }

@@ -349,13 +349,16 @@ func (f *File) state(by Caller) (*openState, error) {
 // lost reports whether the caller has lost a lock that it has not released yet. Data that it read
 // under the lock may have changed, and its writes could overwrite those of the next holder.
 func (f *File) lost(by Caller) bool {
+	if by.Holds != nil && slices.ContainsFunc(f.lostOwners(), by.Holds) {
+		return true
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.ContainsFunc(by.Owners, func(owner string) bool { return f.locks[owner] != nil && f.locks[owner].lost })
 }
 
-// LostOwners returns those who have lost a lock that they have not released yet.
-func (f *File) LostOwners() (owners []string) {
+// lostOwners returns those who have lost a lock that they have not released yet.
+func (f *File) lostOwners() (owners []string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for owner, l := range f.locks {

@@ -418,3 +418,34 @@ func TestAloneAndSuspended(t *testing.T) {
 		t.Errorf("the other host reads %q, %v", b, err)
 	}
 }
+
+// A write already waits when its host finds that the lock is lost, which its process has set through another open file.
+func TestWaitingWriteUnderALostLock(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	d := v.mount(1)
+	v.alone(1)
+	second := v.later(2)
+	locked, err := os.Create(d + "/locked")
+	must(t, err)
+	defer locked.Close()
+	again := openReadWrite(t, locked.Name())
+	must(t, lock(locked, unix.F_WRLCK))
+	must(t, locked.Sync())
+	st, _ := read(v.spec(1).stateFile())
+	must(t, unix.Kill(st.PID, unix.SIGSTOP))
+	defer unix.Kill(st.PID, unix.SIGCONT)
+	other := second()
+	must(t, os.WriteFile(other+"/locked", []byte("other"), 0o644))
+	v.ask("freeze")
+	must(t, unix.Kill(st.PID, unix.SIGCONT))
+	written := make(chan error, 1)
+	go func() {
+		_, err := again.WriteAt([]byte("late"), 0)
+		written <- err
+	}()
+	time.Sleep(200 * time.Millisecond)
+	v.ask("thaw")
+	wantErr(t, <-written, syscall.EIO)
+	wantContent(t, other+"/locked", "other")
+}

@@ -175,7 +175,7 @@ func (fs *fileSystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byt
 		w = fs.through(h, w, in.LockOwner)
 	} else {
 		w = h.asAny(w)
-		w.Owners = append(w.Owners, fs.lostBy(h, in.Pid)...)
+		w.Holds = fs.heldBy(h, in.Pid)
 	}
 	if in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0 {
 		if err := fs.clearSetuid(w, h); err != nil {
@@ -261,15 +261,15 @@ func (fs *fileSystem) noteLock(h *handle, owner string, by locker) {
 	}
 }
 
-// lostBy returns the owners whose locks of a file are lost, and were set by the process of a thread. A write through the
+// heldBy returns a client.Caller.Holds for the locks of a file that were set by the process of a thread. A write through the
 // page cache names no owner, and its open file may be another one than that of the lock.
-func (fs *fileSystem) lostBy(h *handle, thread uint32) []string {
-	return slices.DeleteFunc(h.f.LostOwners(), func(owner string) bool {
+func (fs *fileSystem) heldBy(h *handle, thread uint32) func(owner string) bool {
+	return func(owner string) bool {
 		fs.mu.Lock()
 		process := fs.nodes[h.ino].locks[owner].process
 		fs.mu.Unlock()
-		return !isThreadOf(process, thread)
-	})
+		return isThreadOf(process, thread)
+	}
 }
 
 // left returns the owners whose locks end with an open file. Flush has ended those of processes, so what is left are

@@ -24,7 +24,7 @@ func (fs *fileSystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) (s
 		return fuse.Status(syscall.EOPNOTSUPP)
 	}
 	by := h.asAny(wait(cancel, &in.InHeader))
-	by.Owners = append(by.Owners, fs.lostBy(h, in.Pid)...)
+	by.Holds = fs.heldBy(h, in.Pid)
 	if !keepsSetuid(&in.InHeader) { // this request has no flag for it
 		if err := fs.clearSetuid(by, h); err != nil {
 			return status(err)
