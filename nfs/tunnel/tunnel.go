@@ -13,11 +13,14 @@ import (
 
 	"appliance/nfs/rpc"
 	"appliance/raft/rawio"
+	"appliance/raft/shortage"
+	"appliance/raft/sleep"
 )
 
 const (
 	helloTimeout = 10 * time.Second
 	dialTimeout  = 10 * time.Second
+	acceptPause  = 100 * time.Millisecond // after an error
 	// maxConns limits the connections of one listener: one per mount, and reserve for reconnects.
 	maxConns = 1024
 	// spliceSize is how many bytes are forwarded at a time, at most.
@@ -104,10 +107,12 @@ func (t *Tunnel) accept(ctx context.Context, l net.Listener, handle func(context
 			if ctx.Err() != nil {
 				return nil
 			}
-			if ne := net.Error(nil); errors.As(err, &ne) && ne.Timeout() {
-				continue
+			if !shortage.Is(err) {
+				return err
 			}
-			return err
+			t.Log.Warn("cannot accept connections of mounts for a moment", "err", err)
+			_ = sleep.For(ctx, acceptPause) // the next attempt notices its end
+			continue
 		}
 		sem <- struct{}{}
 		wg.Add(1)
