@@ -240,7 +240,7 @@ func (n *Node) openRegistry(context.Context) error {
 		n.rpc.Handle("POST "+images.PathFetch, n.fetcher.Serve())
 		n.part("images of other registries", n.fetcher.Mirror.Run)
 	}
-	collector := &images.Collector{Index: index, Blobs: store, Fresh: n.core.Fresh, Partly: n.partly, Leads: n.leads, Log: n.log}
+	collector := &images.Collector{Index: index, Blobs: store, Partly: n.partly, Leads: n.leads, Log: n.log}
 	n.part("image collection", collector.Run)
 	n.part("uploads", n.registry.Run)
 	n.part("registry", func(ctx context.Context) error {

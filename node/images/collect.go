@@ -24,19 +24,18 @@ const gcEvery = 15 * time.Minute
 type Collector struct {
 	Index Index
 	Blobs *blob.Store
-	Fresh func() bool
 	// Partly reports whether this node lacks the list of images. Then it deletes what is older than a day: masters have all.
 	Partly func() bool
 	Leads  func() bool
 	Log    *slog.Logger
 }
 
-// Run collects until ctx ends, but not while the node has no contact with the
-// masters: what looks like garbage may be in use then.
+// Run collects until ctx ends, but only with the newest state: what looks like garbage in an
+// older one may be in use. A node that knows the leader may still be far behind it.
 func (g *Collector) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		sleep.For(ctx, gcEvery)
-		if ctx.Err() != nil || !g.Fresh() {
+		if ctx.Err() != nil || !g.Index.current(ctx) {
 			continue
 		}
 		if err := g.collect(ctx); err != nil && ctx.Err() == nil {

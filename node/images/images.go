@@ -32,6 +32,8 @@ type Index struct {
 
 var _ registry.Index = Index{}
 
+func (x Index) current(ctx context.Context) bool { return x.Newest == nil || x.Newest(ctx) }
+
 // Manifest implements registry.Index. Tags, and the answer that an image does
 // not exist, need the newest state: a deployment, or a pull on another node,
 // may follow a push at once. Without masters the answer comes from the local
@@ -42,7 +44,7 @@ func (x Index) Manifest(ctx context.Context, repo, reference string) (registry.M
 			return m, nil // a digest never changes its meaning
 		}
 	}
-	newest := x.Newest == nil || x.Newest(ctx)
+	newest := x.current(ctx)
 	m, err := x.manifest(repo, reference)
 	if err != nil && !newest {
 		return m, errUncertain
@@ -95,7 +97,7 @@ func digests[To, From ~string](list []From) []To {
 
 // Tags implements registry.Index.
 func (x Index) Tags(ctx context.Context, repo string) ([]registry.Tag, error) {
-	newest := x.Newest == nil || x.Newest(ctx)
+	newest := x.current(ctx)
 	snap := x.Store.Snapshot()
 	var out []registry.Tag
 	for t := range state.Tags.By(snap, "repo", repo) {

@@ -1,0 +1,62 @@
+package images
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"appliance/raft/command"
+	"appliance/raft/command/commandtest"
+	"appliance/raft/model"
+	"appliance/registry/blob"
+	"appliance/registry/gc"
+	"appliance/registry/ref"
+)
+
+func newCollector(t *testing.T, x Index, leads bool) *Collector {
+	store, err := blob.New(t.TempDir(), blob.Options{Reserve: func(blob.Space) int64 { return 0 }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &Collector{Index: x, Blobs: store, Partly: func() bool { return false }, Leads: func() bool { return leads }, Log: slog.New(slog.DiscardHandler)}
+}
+
+// A master knows the leader also while it replays its log, waits for a snapshot, or cannot store entries.
+func TestOldStateDeletesNoBlobs(t *testing.T) {
+	c := commandtest.New()
+	layer, unused := ref.FromBytes([]byte("layer")), ref.FromBytes([]byte("unused"))
+	behind := true
+	g := newCollector(t, Index{Store: c.Store, Newest: func(context.Context) bool {
+		if !behind {
+			c.Must(&command.PutManifest{Manifest: model.Manifest{Repo: "web", Digest: "sha256:web", Blobs: []string{string(layer)}}, Tags: []string{"latest"}})
+		}
+		return !behind
+	}}, false)
+	for _, text := range []string{"layer", "unused"} {
+		if _, err := g.Blobs.Put(ref.FromBytes([]byte(text)), strings.NewReader(text)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	has := func(d ref.Digest) bool { _, err := g.Blobs.Stat(d); return err == nil }
+	later := time.Now().Add(2 * gc.Grace)
+	round := func() {
+		synctest.Test(t, func(t *testing.T) {
+			time.Sleep(time.Until(later))
+			ctx, cancel := context.WithTimeout(t.Context(), gcEvery+time.Minute)
+			defer cancel()
+			if err := g.Run(ctx); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	if round(); !has(layer) {
+		t.Fatal("a node that is behind has deleted a layer of an image")
+	}
+	behind = false
+	if round(); !has(layer) || has(unused) {
+		t.Errorf("with the newest state: has the layer %v, the unused blob %v", has(layer), has(unused))
+	}
+}
