@@ -3,6 +3,7 @@ package images
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"time"
 
 	"appliance/raft/command"
@@ -57,9 +58,12 @@ func (g *Collector) collect(ctx context.Context) error {
 	if err != nil || !g.Leads() {
 		return err
 	}
-	// The sweep may have taken minutes, in which images were pushed or needed again.
-	plan := gc.Collect(imageUse(g.Index.Store.Snapshot(), time.Now()))
-	for _, m := range plan.Manifests {
+	// Images may be pushed or needed again during the sweep, and during each deletion. The log spares only those that a release names.
+	garbage := func() []gc.Name { return gc.Collect(imageUse(g.Index.Store.Snapshot(), time.Now())).Manifests }
+	for _, m := range garbage() {
+		if !slices.Contains(garbage(), m) {
+			continue
+		}
 		if err := g.Index.propose(ctx, &command.DeleteManifest{Repo: m.Repository, Digest: string(m.Digest), At: time.Now().UTC()}); err != nil {
 			return err
 		}

@@ -11,6 +11,7 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
+	"appliance/raft/state"
 	"appliance/registry/blob"
 	"appliance/registry/gc"
 	"appliance/registry/ref"
@@ -58,5 +59,49 @@ func TestOldStateDeletesNoBlobs(t *testing.T) {
 	behind = false
 	if round(); !has(layer) || has(unused) {
 		t.Errorf("with the newest state: has the layer %v, the unused blob %v", has(layer), has(unused))
+	}
+}
+
+// afterFirst is a proposer that has others change the state after its first command.
+type afterFirst struct {
+	*commandtest.Cluster
+	others []command.Command
+}
+
+func (p *afterFirst) Propose(ctx context.Context, c command.Command) (command.Result, error) {
+	res, err := p.Cluster.Propose(ctx, c)
+	p.Must(p.others...)
+	p.others = nil
+	return res, err
+}
+
+func release(digest string) *command.CreateRelease {
+	spec := model.AppSpec{ID: "/test/db", Image: "db", Instances: 1}
+	return &command.CreateRelease{Release: model.Release{App: spec.ID, Spec: spec, Digest: digest}, Instances: 1, Deployment: model.Deployment{ID: "d", Kind: "deploy"}}
+}
+
+// Each deletion is an entry of the log, so that many take a while.
+func TestImagesThatAreNeededDuringACollectionAreKept(t *testing.T) {
+	c := commandtest.New()
+	old := []model.Manifest{
+		{Repo: "a", Digest: "first"},
+		{Repo: "db", Digest: "amd64"},
+		{Repo: "db", Digest: "index", Manifests: []string{"amd64"}},
+		{Repo: "web", Digest: "pushed"},
+		{Repo: "z", Digest: "last"},
+	}
+	for _, m := range old {
+		c.Must(&command.PutManifest{Manifest: m})
+	}
+	p := &afterFirst{c, []command.Command{release("index"), &command.PutManifest{Manifest: old[3], Tags: []string{"v1"}}}}
+	if err := newCollector(t, Index{Store: c.Store, Proposer: p}, true).collect(t.Context()); err != nil {
+		t.Error(err)
+	}
+	var left []string
+	for m := range state.Manifests.All(c.Store.Snapshot()) {
+		left = append(left, m.Digest)
+	}
+	if got, want := strings.Join(left, " "), "amd64 index pushed"; got != want {
+		t.Errorf("the registry has %q, want %q", got, want)
 	}
 }
