@@ -143,9 +143,25 @@ func (x Index) PutManifest(ctx context.Context, m registry.Manifest, tag string)
 	return x.propose(ctx, c)
 }
 
-// DeleteManifest implements registry.Index.
+// DeleteManifest implements registry.Index. The log refuses only the manifest that a release names. If that is an index, the
+// layers belong to those in it.
 func (x Index) DeleteManifest(ctx context.Context, repo string, d ref.Digest) error {
+	if !x.current(ctx) {
+		return fmt.Errorf("%w: no master can confirm that the manifest is unused", blob.ErrUnavailable)
+	}
+	snap := x.Store.Snapshot()
+	for r := range state.Releases.All(snap) {
+		if contains(snap, repo, r.Digest, string(d)) {
+			return fmt.Errorf("%w: manifest %s@%s is a part of the image of release %d of %s", registry.ErrDenied, repo, d, r.Version, r.App)
+		}
+	}
 	return x.propose(ctx, &command.DeleteManifest{Repo: repo, Digest: string(d), At: time.Now().UTC()})
+}
+
+// contains reports whether an index has a manifest, directly or in another index. None can contain its own digest.
+func contains(snap *state.Snapshot, repo, index, digest string) bool {
+	m := state.Manifests.Get(snap, repo+"@"+index)
+	return m != nil && slices.ContainsFunc(m.Manifests, func(child string) bool { return child == digest || contains(snap, repo, child, digest) })
 }
 
 // Tag implements registry.Index.

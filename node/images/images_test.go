@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -139,5 +140,33 @@ func TestAppsThatLackTheirImage(t *testing.T) {
 		if givenUp(c.Store.Snapshot(), lost) != (want == "") || givenUp(c.Store.Snapshot(), "not lost") {
 			t.Errorf("without %s, the wrong blob is given up", lost)
 		}
+	}
+}
+
+// Programs that clean a registry delete manifests without a tag, and so those of an index.
+func TestPartOfAnImageInUseIsNotDeleted(t *testing.T) {
+	c := commandtest.New()
+	for _, m := range []model.Manifest{
+		{Repo: "db", Digest: "amd64"},
+		{Repo: "db", Digest: "inner", Manifests: []string{"amd64"}},
+		{Repo: "db", Digest: "index", Manifests: []string{"inner"}},
+		{Repo: "db", Digest: "old-amd64"},
+		{Repo: "db", Digest: "old", Manifests: []string{"old-amd64"}},
+	} {
+		c.Must(&command.PutManifest{Manifest: m})
+	}
+	deploy := sync.OnceFunc(func() { c.Must(release("index")) }) // not in this node's state yet
+	x := Index{Store: c.Store, Proposer: c, Newest: func(context.Context) bool { deploy(); return true }}
+	for _, part := range []ref.Digest{"amd64", "inner"} {
+		if err := x.DeleteManifest(t.Context(), "db", part); !errors.Is(err, registry.ErrDenied) {
+			t.Errorf("%s: %v", part, err)
+		}
+	}
+	if err := x.DeleteManifest(t.Context(), "db", "old-amd64"); err != nil {
+		t.Errorf("a part of an unused image: %v", err)
+	}
+	x.Newest = func(context.Context) bool { return false }
+	if err := x.DeleteManifest(t.Context(), "db", "old"); !errors.Is(err, blob.ErrUnavailable) {
+		t.Errorf("without the newest state: %v", err)
 	}
 }
