@@ -82,9 +82,8 @@ func (s *snapshots) step(now time.Time) (string, error) {
 		return "", err
 	}
 	snap := s.store.Snapshot()
-	if len(files) > 0 {
-		at, index := parseSnapshotName(files[len(files)-1])
-		if index == snap.Index() || !at.IsZero() && !at.After(now) && now.Sub(at) < SnapshotEvery {
+	for _, file := range files { // not only the last one: after a recovery that may be of entries that were lost
+		if at, index := parseSnapshotName(file); index == snap.Index() || !at.After(now) && now.Sub(at) < SnapshotEvery {
 			return "", nil
 		}
 	}
@@ -117,7 +116,7 @@ func (s *snapshots) list() ([]string, error) {
 	}
 	files, err := filepath.Glob(filepath.Join(s.dir, "*"+snapshotExt))
 	files = slices.DeleteFunc(files, func(path string) bool { at, _ := parseSnapshotName(path); return at.IsZero() })
-	slices.SortFunc(files, func(a, b string) int { // clocks may be set back, the index never decreases
+	slices.SortFunc(files, func(a, b string) int { // clocks may be set back, the index only by a recovery
 		_, x := parseSnapshotName(a)
 		_, y := parseSnapshotName(b)
 		return cmp.Or(cmp.Compare(x, y), cmp.Compare(a, b))

@@ -74,4 +74,13 @@ func TestScheduledSnapshots(t *testing.T) {
 	if len(files) != snapshotKeep || files[len(files)-1] != path {
 		t.Errorf("%d files are kept: %v", len(files), files)
 	}
+
+	// A recovery has taken the cluster back to an earlier entry. A snapshot at each look would push out all others in an hour.
+	c = commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c1"}})
+	s.store, now = c.Store, now.Add(SnapshotEvery)
+	step("after a recovery", true)
+	change()
+	now = now.Add(snapshotLook)
+	step("too early after a recovery", false)
 }
