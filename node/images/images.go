@@ -149,19 +149,22 @@ func (x Index) DeleteManifest(ctx context.Context, repo string, d ref.Digest) er
 	if !x.current(ctx) {
 		return fmt.Errorf("%w: no master can confirm that the manifest is unused", blob.ErrUnavailable)
 	}
-	snap := x.Store.Snapshot()
+	snap, seen := x.Store.Snapshot(), map[string]bool{}
+	var contains func(index string) bool // directly or in another index
+	contains = func(index string) bool {
+		m := state.Manifests.Get(snap, repo+"@"+index)
+		if m == nil || seen[index] {
+			return false
+		}
+		seen[index] = true
+		return slices.Contains(m.Manifests, string(d)) || slices.ContainsFunc(m.Manifests, contains)
+	}
 	for r := range state.Releases.All(snap) {
-		if contains(snap, repo, r.Digest, string(d)) {
+		if contains(r.Digest) {
 			return fmt.Errorf("%w: manifest %s@%s is a part of the image of release %d of %s", registry.ErrDenied, repo, d, r.Version, r.App)
 		}
 	}
 	return x.propose(ctx, &command.DeleteManifest{Repo: repo, Digest: string(d), At: time.Now().UTC()})
-}
-
-// contains reports whether an index has a manifest, directly or in another index. None can contain its own digest.
-func contains(snap *state.Snapshot, repo, index, digest string) bool {
-	m := state.Manifests.Get(snap, repo+"@"+index)
-	return m != nil && slices.ContainsFunc(m.Manifests, func(child string) bool { return child == digest || contains(snap, repo, child, digest) })
 }
 
 // Tag implements registry.Index.

@@ -155,7 +155,12 @@ func TestPartOfAnImageInUseIsNotDeleted(t *testing.T) {
 	} {
 		c.Must(&command.PutManifest{Manifest: m})
 	}
-	deploy := sync.OnceFunc(func() { c.Must(release("index")) }) // not in this node's state yet
+	top := "index"
+	for range 64 { // the number of paths to its parts doubles each time
+		c.Must(&command.PutManifest{Manifest: model.Manifest{Repo: "db", Digest: top + "+", Manifests: []string{top, top}}})
+		top += "+"
+	}
+	deploy := sync.OnceFunc(func() { c.Must(release(top)) }) // not in this node's state yet
 	x := Index{Store: c.Store, Proposer: c, Newest: func(context.Context) bool { deploy(); return true }}
 	for _, part := range []ref.Digest{"amd64", "inner"} {
 		if err := x.DeleteManifest(t.Context(), "db", part); !errors.Is(err, registry.ErrDenied) {
