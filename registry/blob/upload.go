@@ -220,8 +220,8 @@ func (s *Store) noSpace(err error) error {
 }
 
 // Commit verifies the upload against d and makes it a durable blob: file and
-// directory are fsynced when it returns. An upload that does not match is
-// deleted.
+// directory are fsynced when it returns. An upload that does not match, or
+// whose data cannot be synced, is deleted.
 func (u *Upload) Commit(d ref.Digest) (Info, error) {
 	path, err := u.store.path(d)
 	if err != nil {
@@ -245,7 +245,8 @@ func (u *Upload) Commit(d ref.Digest) (Info, error) {
 		}
 		return Info{}, err
 	}
-	if err := f.Sync(); err != nil {
+	if err := f.Sync(); err != nil { // the next one would succeed, without the lost data
+		u.discard()
 		return Info{}, u.store.noSpace(fmt.Errorf("upload %s: %w", u.ID, err))
 	}
 	if err := u.publish(path); err != nil {
