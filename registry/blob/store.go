@@ -20,6 +20,7 @@ import (
 	"sync"
 	"time"
 
+	"appliance/raft/durable"
 	"appliance/registry/ref"
 
 	"golang.org/x/sync/singleflight"
@@ -94,6 +95,7 @@ type Store struct {
 	mu       sync.Mutex
 	verified map[ref.Digest]stamp
 	uploads  map[string]*Upload
+	unsynced map[ref.Digest]*Upload // renames that may not be on the disk yet
 }
 
 // stamp is the size and time of a verified file; if they change it must be
@@ -108,6 +110,7 @@ func New(dir string, o Options) (*Store, error) {
 	s := &Store{
 		root: dir, max: o.MaxBlob, reserve: o.Reserve, now: o.Now, log: o.Log,
 		sync: map[string]*groupSync{}, verified: map[ref.Digest]stamp{}, uploads: map[string]*Upload{},
+		unsynced: map[ref.Digest]*Upload{},
 	}
 	if s.max <= 0 {
 		s.max = defaultMaxBlob
@@ -130,6 +133,12 @@ func New(dir string, o Options) (*Store, error) {
 	}
 	if err := os.MkdirAll(filepath.Join(dir, "uploads"), 0o700); err != nil {
 		return nil, fmt.Errorf("blob store: %w", err)
+	}
+	// They may be new, or a process was killed between a rename and its sync.
+	for _, path := range []string{s.sync[ref.SHA256].path, s.sync[ref.SHA512].path, filepath.Join(dir, "blobs"), dir, filepath.Dir(dir)} {
+		if err := durable.SyncDir(path); err != nil {
+			return nil, fmt.Errorf("blob store: %w", err)
+		}
 	}
 	return s, nil
 }
@@ -256,7 +265,7 @@ func (s *Store) removeSame(path string, bad fs.FileInfo) error {
 type onlyReader struct{ io.Reader }
 
 // Touch restarts the blob's grace period: a client has been told that it exists
-// and may soon refer to it.
+// and may soon refer to it. A blob that could be touched is durable.
 func (s *Store) Touch(d ref.Digest) error {
 	// Once in ten minutes is enough for a grace period of an hour.
 	const often = 10 * time.Minute
@@ -269,6 +278,9 @@ func (s *Store) Touch(d ref.Digest) error {
 	before, err := os.Stat(path)
 	if err != nil {
 		return unknown(d, err)
+	}
+	if err := s.syncName(d); err != nil {
+		return fmt.Errorf("blob %s: %w", d, err)
 	}
 	now := s.now()
 	if now.Sub(before.ModTime()) < often {
@@ -284,6 +296,25 @@ func (s *Store) Touch(d ref.Digest) error {
 	return nil
 }
 
+// syncName syncs the directory of a blob, unless that was done after its rename.
+func (s *Store) syncName(d ref.Digest) error {
+	s.mu.Lock()
+	rename := s.unsynced[d]
+	s.mu.Unlock()
+	if rename == nil {
+		return nil
+	}
+	if err := s.sync[d.Algorithm()].Sync(); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.unsynced[d] == rename {
+		delete(s.unsynced, d)
+	}
+	return nil
+}
+
 // Delete removes the blob. Open readers can continue.
 func (s *Store) Delete(d ref.Digest) error {
 	path, err := s.path(d)
@@ -295,6 +326,7 @@ func (s *Store) Delete(d ref.Digest) error {
 	}
 	s.mu.Lock()
 	delete(s.verified, d)
+	delete(s.unsynced, d)
 	s.mu.Unlock()
 	return s.sync[d.Algorithm()].Sync()
 }

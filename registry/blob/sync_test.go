@@ -28,3 +28,32 @@ func TestUploadWhoseSyncFailedIsNotCommitted(t *testing.T) {
 		t.Errorf("the second attempt has stored %q", read(t, s, d))
 	}
 }
+
+// Nodes confirm a copy that they can touch, also if its Commit has failed or is still running.
+func TestBlobCountsOnlyWhenItsNameIsSynced(t *testing.T) {
+	s, d := newStore(t, Options{}), ref.FromBytes([]byte("data"))
+	directory := s.sync[ref.SHA256]
+	path := directory.path
+	directory.path = "/proc" // cannot be synced
+	if _, err := s.Put(d, strings.NewReader("data")); err == nil {
+		t.Fatal("the sync has not failed")
+	}
+	if s.Touch(d) == nil {
+		t.Error("the blob counts, although a power cut would remove it")
+	}
+	directory.path = path
+	if err := s.Touch(d); err != nil {
+		t.Error(err)
+	}
+}
+
+// A process may have been killed between the rename and the sync.
+func TestNewStoreSyncsItsDirectories(t *testing.T) {
+	dir := t.TempDir()
+	if err := errors.Join(os.Mkdir(dir+"/blobs", 0o700), os.Symlink("/proc", dir+"/blobs/sha256")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := New(dir, Options{}); err == nil {
+		t.Error("a directory that cannot be synced was not noticed")
+	}
+}

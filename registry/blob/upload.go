@@ -249,10 +249,10 @@ func (u *Upload) Commit(d ref.Digest) (Info, error) {
 		u.discard()
 		return Info{}, u.store.noSpace(fmt.Errorf("upload %s: %w", u.ID, err))
 	}
-	if err := u.publish(path); err != nil {
+	if err := u.publish(d, path); err != nil {
 		return Info{}, fmt.Errorf("upload %s: %w", u.ID, err)
 	}
-	if err := u.store.sync[d.Algorithm()].Sync(); err != nil {
+	if err := u.store.syncName(d); err != nil {
 		return Info{}, fmt.Errorf("upload %s: %w", u.ID, err)
 	}
 	u.discard()
@@ -266,14 +266,20 @@ func (u *Upload) Commit(d ref.Digest) (Info, error) {
 
 // publish renames the file to its digest. It sets the modification time,
 // because the data may have been received hours ago.
-func (u *Upload) publish(path string) error {
+func (u *Upload) publish(d ref.Digest, path string) error {
 	u.store.collectMu.RLock()
 	defer u.store.collectMu.RUnlock()
 	now := u.store.now()
 	if err := os.Chtimes(u.dataPath(), now, now); err != nil {
 		return err
 	}
-	return os.Rename(u.dataPath(), path)
+	u.store.mu.Lock() // whoever sees the file also sees that it is not synced
+	defer u.store.mu.Unlock()
+	if err := os.Rename(u.dataPath(), path); err != nil {
+		return err
+	}
+	u.store.unsynced[d] = u
+	return nil
 }
 
 func (u *Upload) verify(f *os.File, d ref.Digest) error {
