@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"time"
 
 	"appliance/registry/blob"
@@ -84,12 +85,15 @@ func (s *Service) replicationError(d ref.Digest, masters, need int, failures []e
 		blob.ErrUnavailable, need, masters, d, len(failures), all)
 }
 
-// replicateTo ensures that one master has the blob.
+// replicateTo ensures that one master has a good copy of the blob.
 func (s *Service) replicateTo(m Master, d ref.Digest) (int64, error) {
 	if m.Self {
 		return s.ensureLocal(d)
 	}
 	size, err := s.statAt(s.ctx, m, d)
+	if err == nil {
+		err = s.verifyAt(m, d, size)
+	}
 	if !errors.Is(err, blob.ErrUnknown) {
 		return size, err
 	}
@@ -99,12 +103,24 @@ func (s *Service) replicateTo(m Master, d ref.Digest) (int64, error) {
 	return size, s.putTo(m, d)
 }
 
-// ensureLocal returns the size of the local copy, after fetching it if
-// necessary.
+// verifyAt asks a master for the last byte of its copy, which makes it verify
+// that. blob.ErrUnknown: it was corrupt.
+func (s *Service) verifyAt(m Master, d ref.Digest, size int64) error {
+	body, err := s.fetch(s.ctx, m, d, max(size-1, 0))
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	_, err = io.Copy(io.Discard, body)
+	return err
+}
+
+// ensureLocal returns the size of the local copy, after fetching it if it is
+// missing or corrupt.
 func (s *Service) ensureLocal(d ref.Digest) (int64, error) {
 	if s.Store.Touch(d) == nil {
-		if info, err := s.Store.Stat(d); err == nil {
-			return info.Size, nil
+		if c, err := s.Store.Open(d); err == nil {
+			return c.Size, c.Close()
 		}
 	}
 	f, err := s.fill(d)

@@ -1,0 +1,37 @@
+package peer
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"appliance/registry/ref"
+)
+
+func (n *node) path(d ref.Digest) string { return filepath.Join(n.dir, "blobs", "sha256", d.Hex()) }
+
+func TestDamagedCopyDoesNotConfirmAPush(t *testing.T) {
+	for name, size := range map[string]int{"overwritten": 1000, "truncated": 10, "emptied": 0} {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 2)
+			body, d := random(1000)
+			for _, m := range c.masters {
+				os.WriteFile(m.path(d), make([]byte, size), 0o600)
+			}
+			if resp := push(t, c.agent(), body); resp.StatusCode != 201 {
+				t.Fatal(resp.Status)
+			}
+			for i, m := range c.masters {
+				if got, _ := os.ReadFile(m.path(d)); !bytes.Equal(got, body) {
+					t.Errorf("master %d has no good copy", i)
+				}
+			}
+			only := newCluster(t, 1).masters[0]
+			os.WriteFile(only.path(d), make([]byte, size), 0o600)
+			if _, err := only.service.Replicate(t.Context(), d); err == nil {
+				t.Error("a master's own damaged copy counts")
+			}
+		})
+	}
+}
