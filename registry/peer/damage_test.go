@@ -2,9 +2,11 @@ package peer
 
 import (
 	"bytes"
+	"net/http"
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"appliance/registry/ref"
 )
@@ -31,6 +33,28 @@ func TestDamagedCopyDoesNotConfirmAPush(t *testing.T) {
 			os.WriteFile(only.path(d), make([]byte, size), 0o600)
 			if _, err := only.service.Replicate(t.Context(), d); err == nil {
 				t.Error("a master's own damaged copy counts")
+			}
+		})
+	}
+}
+
+func TestTruncatedCopyDoesNotSpoilAPull(t *testing.T) {
+	for name, size := range map[string]int{"truncated": 10, "emptied": 0} {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 2)
+			body, d := random(1000)
+			os.WriteFile(c.masters[0].path(d), body[:size], 0o600)
+			c.masters[1].store.Put(d, bytes.NewReader(body))
+			c.masters[1].wrap = func(h http.Handler) http.Handler { // it answers last
+				return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					for c.holders(d) == 2 && r.Context().Err() == nil {
+						time.Sleep(time.Millisecond)
+					}
+					h.ServeHTTP(w, r)
+				})
+			}
+			if resp, got := c.pull(c.agent(), d); !bytes.Equal(got, body) {
+				t.Errorf("%s with %d bytes", resp.Status, len(got))
 			}
 		})
 	}

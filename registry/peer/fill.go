@@ -79,17 +79,22 @@ func (s *Service) run(f *fill, d ref.Digest) error {
 		return err
 	}
 	defer u.Cancel()
-	f.size, f.upload = from.size, u
-	begin()
 	for {
-		err = s.receive(f, from.Master, d)
+		var body io.ReadCloser
+		if body, err = s.fetch(s.ctx, from.Master, d, u.Size()); err == nil {
+			if f.upload == nil { // only now has the master verified its copy, and so the size
+				f.size, f.upload = from.size, u
+				begin()
+			}
+			err = f.receive(body)
+		}
 		if u.Size() == f.size && err == nil {
 			break
 		}
 		if errors.Is(err, blob.ErrNoSpace) {
 			return err
 		}
-		s.Log.Warn("blob transfer interrupted", "digest", d, "from", from.URL, "at", u.Size(), "of", f.size, "error", err)
+		s.Log.Warn("blob transfer interrupted", "digest", d, "from", from.URL, "at", u.Size(), "of", from.size, "error", err)
 		if from, err = q.next(s.ctx, false); err != nil {
 			return fmt.Errorf("%w: every transfer of %s was interrupted", blob.ErrUnavailable, d)
 		}
@@ -102,13 +107,9 @@ func (s *Service) run(f *fill, d ref.Digest) error {
 	return nil
 }
 
-func (s *Service) receive(f *fill, m Master, d ref.Digest) error {
-	body, err := s.fetch(s.ctx, m, d, f.upload.Size())
-	if err != nil {
-		return err
-	}
+func (f *fill) receive(body io.ReadCloser) error {
 	defer body.Close()
-	_, err = f.upload.AppendFunc(io.LimitReader(body, f.size-f.upload.Size()), func(size int64) { f.grow(min(size, f.size-1)) })
+	_, err := f.upload.AppendFunc(io.LimitReader(body, f.size-f.upload.Size()), func(size int64) { f.grow(min(size, f.size-1)) })
 	if err == nil && f.upload.Size() < f.size {
 		err = io.ErrUnexpectedEOF
 	}
