@@ -29,8 +29,8 @@ import (
 var (
 	// ErrUnknown: the store has no such blob.
 	ErrUnknown = errors.New("blob unknown")
-	// ErrCorrupt: the hash of the file is not its name. The copy has been deleted
-	// and must be fetched from another node.
+	// ErrCorrupt: the hash of the file is not its name, and it has been deleted; or
+	// it cannot be read. The copy must be fetched from another node.
 	ErrCorrupt = errors.New("blob corrupt on disk")
 	// ErrDigest: the received bytes do not match the expected digest.
 	ErrDigest = errors.New("digest mismatch")
@@ -239,6 +239,9 @@ func (s *Store) verify(d ref.Digest) error {
 	buffer := buffers.Get().(*[]byte)
 	defer buffers.Put(buffer)
 	if _, err := io.CopyBuffer(h, onlyReader{f}, *buffer); err != nil {
+		s.mu.Lock()
+		delete(s.verified, d) // the file stays: the error may pass, and there may be no other copy
+		s.mu.Unlock()
 		return fmt.Errorf("%w: %s: %w", ErrCorrupt, d, err)
 	}
 	if got := ref.FromHash(h); got != d {

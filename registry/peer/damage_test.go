@@ -59,3 +59,21 @@ func TestTruncatedCopyDoesNotSpoilAPull(t *testing.T) {
 		})
 	}
 }
+
+// A copy with a bad sector is not deleted, since the error may pass, and it may be the only one.
+func TestScrubReplacesAnUnreadableCopy(t *testing.T) {
+	c := newCluster(t, 2)
+	body, d := random(1000)
+	m := c.masters[0]
+	if err := os.Symlink("/proc/self/mem", m.path(d)); err != nil { // reading it fails with EIO
+		t.Fatal(err)
+	}
+	if m.service.Scrub(t.Context(), 1<<30); c.holders(d) != 1 {
+		t.Error("the only copy was deleted")
+	}
+	c.masters[1].store.Put(d, bytes.NewReader(body))
+	m.service.Scrub(t.Context(), 1<<30)
+	if err := m.store.Verify(d); err != nil {
+		t.Error(err)
+	}
+}

@@ -3,6 +3,8 @@ package peer
 import (
 	"context"
 	"time"
+
+	"appliance/registry/ref"
 )
 
 const (
@@ -39,7 +41,7 @@ func (s *Service) scrubLoop(ctx context.Context) {
 }
 
 // Scrub verifies all blobs at up to rate bytes per second and deletes corrupt
-// copies; Run or the next read fetches good ones.
+// copies; Run or the next read fetches good ones. It replaces unreadable copies.
 func (s *Service) Scrub(ctx context.Context, rate int64) {
 	checked, corrupt := 0, 0
 	for info, err := range s.Store.List(ctx) {
@@ -50,6 +52,7 @@ func (s *Service) Scrub(ctx context.Context, rate int64) {
 		checked++
 		if s.Store.Verify(info.Digest) != nil {
 			corrupt++
+			s.replace(info.Digest)
 		}
 		select {
 		case <-ctx.Done():
@@ -58,4 +61,14 @@ func (s *Service) Scrub(ctx context.Context, rate int64) {
 		}
 	}
 	s.Log.Info("blobs scrubbed", "checked", checked, "corrupt", corrupt)
+}
+
+// replace fetches a blob whose bad copy is still there. Repair would not, since it looks for missing ones.
+func (s *Service) replace(d ref.Digest) {
+	if _, err := s.Store.Stat(d); err != nil {
+		return
+	}
+	if _, err := s.ensureLocal(d); err != nil {
+		s.Log.Warn("cannot replace an unreadable blob", "digest", d, "error", err)
+	}
 }
