@@ -151,6 +151,8 @@ func (c *compound) rename(sd, dd store.Attr, from, to string) proto.Status {
 	switch {
 	case !c.mayDelete(sd, a), !c.may(dd, 3), err == nil && !c.mayDelete(dd, old):
 		return proto.ErrAccess
+	case a.Kind == proto.Dir && sd.Ino != dd.Ino && !c.may(a, 2): // its ".." changes
+		return proto.ErrAccess
 	case c.x.inGrace():
 		return proto.ErrGrace
 	}

@@ -219,6 +219,39 @@ func TestTruncationByOpenNeedsWritePermission(t *testing.T) {
 	}
 }
 
+// The kernel's client leaves the permission to write to a directory to the server. One that moves gets another "..".
+func TestMoveOfADirectoryNeedsWritePermission(t *testing.T) {
+	w := newWire(t, t.TempDir())
+	w.join("a")
+	mode := func(m uint32) proto.SetAttr { return proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: m} }
+	_, err := w.x.vol.SetAttr(store.Root, mode(0o777), store.Origin{})
+	must(t, err)
+	dirs := map[string]store.Ino{"": store.Root}
+	for name, m := range map[string]uint32{"closed": 0o755, "open": 0o777, "to": 0o777} {
+		d, _, err := w.x.vol.Create(store.Root, name, store.Record{Kind: proto.Dir, Set: mode(m)})
+		must(t, err)
+		dirs[name] = d.Ino
+	}
+	for _, c := range []struct {
+		name, to string
+		want     proto.Status
+	}{{"closed", "to", proto.ErrAccess}, {"closed", "", proto.OK}, {"open", "to", proto.OK}} {
+		w.seq++
+		st, _ := w.raw(w.requestOf(1000, w.seq, 4, func(e *xdr.Encoder) {
+			e.U32(proto.OpPutrootfh)
+			e.U32(proto.OpSavefh)
+			e.U32(proto.OpPutfh)
+			e.Opaque(w.x.handle(dirs[c.to]))
+			e.U32(proto.OpRename)
+			e.String(c.name)
+			e.String(c.name + ".new")
+		}))
+		if st != c.want {
+			t.Errorf("%s to /%s: %v", c.name, c.to, st)
+		}
+	}
+}
+
 func TestFreeStateidOfOpenFile(t *testing.T) {
 	w := newWire(t, t.TempDir())
 	w.join("a")
