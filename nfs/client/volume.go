@@ -201,7 +201,7 @@ func (c *Client) Sync(by Caller, dir []byte) error {
 }
 
 // Save returns when all changes are durable, also the writes to files that are still being closed. If there are none, it needs no
-// server. A call that repeats the previous one, with the same id other than 0, does not wait for changes that were made in
+// server. A call that repeats an earlier one, with the same id other than 0, does not wait for changes that were made in
 // between: beside a program that keeps writing, short attempts would never succeed.
 func (c *Client) Save(by Caller, id uint64) error {
 	if err := c.mode.enter(by); err != nil {
@@ -214,18 +214,22 @@ func (c *Client) Save(by Caller, id uint64) error {
 	return c.commitEarlier(by, id)
 }
 
-// saving remembers the last call of Save, and the number of the last change for which it waits.
-type saving[N uint32 | uint64] struct {
-	id   uint64
-	last N
-}
+// maxSaves limits the calls of Save that are remembered.
+const maxSaves = 1024
+
+// saving remembers calls of Save by their ids, with the number of the last change for which each waits.
+type saving[N uint32 | uint64] map[uint64]N
 
 // upTo returns that number for a call. newest is that of the last change until now.
 func (s *saving[N]) upTo(id uint64, newest N) N {
-	if id == 0 || id != s.id {
-		s.id, s.last = id, newest
+	if last, known := (*s)[id]; known && id != 0 {
+		return last
 	}
-	return s.last
+	if *s == nil || len(*s) >= maxSaves { // one that is forgotten only waits for more
+		*s = saving[N]{}
+	}
+	(*s)[id] = newest
+	return newest
 }
 
 // Lock acquires a byte-range lock, or returns EAGAIN if there is a conflicting one. An owner that

@@ -79,6 +79,9 @@ func TestSaveDoesNotWaitForLaterChanges(t *testing.T) {
 			late.Store(true)
 			defer late.Store(false)
 			must(t, s.Save(ctx))
+			other := make(chan error, 1) // two tasks end at once
+			go func() { other <- s.Save(ctx) }()
+			must(t, errors.Join(s.Save(ctx), <-other))
 		})
 	}
 }
