@@ -41,7 +41,7 @@ type File struct {
 	open    *openState
 	locks   map[string]*heldLocks // by owner
 	pending []*pendingWrite
-	failed  map[string]bool          // owners to whom lost data has not been reported yet
+	failed  map[string]*loss         // owners to whom lost data has not been reported yet
 	killed  map[string]chan struct{} // owners whose locks are uncertain, see Release; closed when they are released
 	turns   map[string]*turn         // owners that change their locks on the server now
 	spoiled bool                     // data of anybody is lost, and that has not been reported yet
@@ -77,6 +77,7 @@ type pendingWrite struct {
 	verf   [8]byte
 	origin store.Origin // of the request that has sent it last; none while it has to be sent again
 	owners []string     // of the locks under which it was written
+	loss   *loss        // if it was dropped with one of them
 }
 
 func (c *Client) newOwner() string {
@@ -91,7 +92,7 @@ func (c *Client) file(fileid uint64, fh []byte) *File {
 	defer c.smu.Unlock()
 	f := c.files[fileid]
 	if f == nil {
-		f = &File{c: c, fileid: fileid, fh: fh, locks: map[string]*heldLocks{}, failed: map[string]bool{}, killed: map[string]chan struct{}{},
+		f = &File{c: c, fileid: fileid, fh: fh, locks: map[string]*heldLocks{}, failed: map[string]*loss{}, killed: map[string]chan struct{}{},
 			turns: map[string]*turn{}, committing: make(chan struct{}, 1), life: make(chan struct{}, 1)}
 		c.files[fileid] = f
 		if c.unsaved.remove(store.Ino(fileid)) {
@@ -323,7 +324,10 @@ func (f *File) close(by Caller) error {
 	err := f.fsync(by)
 	cerr := f.c.closeState(by, f.open)
 	f.mu.Lock()
-	f.open, f.locks, f.failed = nil, map[string]*heldLocks{}, map[string]bool{}
+	for owner := range f.failed {
+		f.passOn(owner)
+	}
+	f.open, f.locks = nil, map[string]*heldLocks{}
 	f.dropPending(f.pending...)
 	f.mu.Unlock()
 	if err == nil {
@@ -375,14 +379,29 @@ func (f *File) markLost(owner string, l *heldLocks) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	l.lost = true
+	data := &loss{}
 	for _, w := range slices.Clone(f.pending) {
 		if slices.Contains(w.owners, owner) {
 			f.dropPending(w)
+			w.loss = data
 			for _, o := range w.owners {
-				f.failed[o] = true
+				f.failed[o] = data
 			}
 		}
 	}
+}
+
+// loss is that of the data which was written under one lock. Guarded by File.mu.
+type loss struct{ settled bool } // one of the owners of its writes has heard of it, or the server has them after all
+
+// passOn is called when an owner cannot hear of its lost data any more. Unless that is settled, it counts as data of anybody.
+// Called with mu held.
+func (f *File) passOn(owner string) {
+	if data := f.failed[owner]; data != nil && !data.settled {
+		data.settled = true
+		f.spoil(syscall.EIO)
+	}
+	delete(f.failed, owner)
 }
 
 // dropPending forgets writes, if that has not happened yet. Called with mu held.
@@ -459,9 +478,9 @@ func (f *File) failure(by Caller, syncs bool) (err error) {
 		err = f.cause
 	}
 	for _, owner := range by.Owners {
-		if f.failed[owner] {
+		if data := f.failed[owner]; data != nil {
 			delete(f.failed, owner)
-			err = syscall.EIO
+			data.settled, err = true, syscall.EIO
 		}
 	}
 	return err

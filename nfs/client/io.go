@@ -269,12 +269,20 @@ func (f *File) commitOf(s *openState, writes []*pendingWrite) request {
 			return err
 		}
 		var verf [8]byte
-		if copy(verf[:], r.d.Fixed(8)); r.d.Err() == nil && len(servers) == 1 && servers[verf] {
-			f.mu.Lock()
-			f.dropPending(writes...)
-			f.mu.Unlock()
+		if copy(verf[:], r.d.Fixed(8)); r.d.Err() != nil {
+			return r.d.Err()
 		}
-		return r.d.Err()
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if len(servers) == 1 && servers[verf] {
+			f.dropPending(writes...)
+		}
+		for _, w := range writes {
+			if w.loss != nil && w.verf == verf {
+				w.loss.settled = true
+			}
+		}
+		return nil
 	}}
 }
 

@@ -286,6 +286,15 @@ func (f *File) Release(by Caller, owner string) error {
 	return err
 }
 
+// Leave is Release for the locks of an open file after its last close(2), when nobody gets the result any more. If it has lost
+// data without hearing of that, the next fsync of the file does.
+func (f *File) Leave(owner string) {
+	_ = f.Release(Caller{Opener: Bystander}, owner) // else the locks end with the last Close
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.passOn(owner)
+}
+
 func (f *File) releaseNow(by Caller, owner string) error {
 	defer f.waiters.wake(lockrange.Range{End: ^uint64(0)})
 	return do0(f.c, by, func(d *delegation) error {

@@ -301,14 +301,13 @@ func (fs *fileSystem) Release(in *fuse.ReleaseIn) {
 	if fs.take(in.Fh); h.f == nil {
 		return
 	}
-	w := client.Caller{Opener: client.Bystander} // the close must not be interrupted, and nobody gets its result
 	for _, owner := range left {
-		h.f.Release(w, owner)
+		h.f.Leave(owner)
 	}
 	if in.ReleaseFlags&releaseFlockUnlock != 0 {
-		h.f.Release(w, flockOwner(in.LockOwner))
+		h.f.Leave(flockOwner(in.LockOwner))
 	}
-	h.f.Close(w)
+	h.f.Close(client.Caller{Opener: client.Bystander}) // it must not be interrupted, and nobody gets its result
 }
 
 func recordOwner(o uint64) string { return "fcntl-" + strconv.FormatUint(o, 16) }

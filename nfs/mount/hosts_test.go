@@ -118,6 +118,53 @@ func TestNoChangeUnderALostLock(t *testing.T) {
 	}
 }
 
+// A program closes its file while the server is down, and its host misses the grace period. The locks of an open file end only
+// after close(2) has returned.
+func TestLossUnderTheLockOfAClosedFileIsReported(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t)
+	s := v.spec(1)
+	s.Kernel = false // its close waits for the server
+	must(t, Mount(t.Context(), s))
+	a, b := v.mount(1), v.mount(2)
+	files := map[string]*os.File{}
+	for _, name := range []string{"ofd", "flock", "flock-kept"} {
+		files[name] = openReadWrite(t, a+"/"+name)
+		must(t, lockAs(name, files[name]))
+	}
+	openReadWrite(t, a+"/flock-kept")
+	began := time.Now()
+	for _, f := range files {
+		_, err := f.WriteString("data")
+		must(t, err)
+	}
+	v.kill()
+	uncommitted := time.Since(began) < time.Second // not on a slow machine, which fails nothing
+	for _, f := range files {
+		must(t, f.Close())
+	}
+	st, _ := read(s.stateFile())
+	must(t, unix.Kill(st.PID, unix.SIGSTOP))
+	defer unix.Kill(st.PID, unix.SIGCONT)
+	v.start()
+	must(t, os.WriteFile(b+"/other", nil, 0o644)) // after the grace period
+	must(t, unix.Kill(st.PID, unix.SIGCONT))
+	if !uncommitted {
+		return
+	}
+	for name := range files {
+		soon(t, name, func() error {
+			f := openReadWrite(t, a+"/"+name)
+			defer f.Close()
+			if err := f.Sync(); !errors.Is(err, syscall.EIO) {
+				return errors.Join(errors.New("fsync reports no lost data"), err)
+			}
+			return nil
+		})
+		must(t, openReadWrite(t, a+"/"+name).Sync())
+	}
+}
+
 // holdLock is the environment variable with the file that a process of the test locks until it is killed.
 const holdLock = "APPLIANCE_TEST_LOCK"
 

@@ -192,6 +192,27 @@ func TestLateHostRepeatsNoWrites(t *testing.T) {
 	})
 }
 
+// A host is cut off after its writer has closed the file, and loses the lock. The server has the data, unless it has crashed.
+func TestLossThatNoOwnerHeardOf(t *testing.T) {
+	for crash, want := range map[bool]error{false: nil, true: syscall.EIO} {
+		shared(t, func(r *rig, a *host, f *nfsclient.File) {
+			r.lock(f, nil)
+			must(t, f.Write(holder, 0, []byte("data")))
+			a.cut()
+			if crash {
+				r.crash()
+			}
+			time.Sleep(time.Minute)
+			must(t, r.file(r.client("b"), "f").LockWait(never, "o", whole))
+			a.heal()
+			must(t, f.Close(nfsclient.Caller{Opener: nfsclient.Bystander}))
+			if err := r.file(a.Client, "f").Commit(never); err != want {
+				t.Errorf("with a crash: %t: the next fsync returns %v", crash, err)
+			}
+		})
+	}
+}
+
 // The write of a killed process arrives late. Its lock is kept until then.
 func TestKilledWriterKeepsItsLockForTheWrite(t *testing.T) {
 	shared(t, func(r *rig, a *host, f *nfsclient.File) {
