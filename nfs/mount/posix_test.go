@@ -580,6 +580,13 @@ func ordinaryUser(t *testing.T, a, b string) {
 		t.Fatal("permissions are not enforced")
 	}
 	must(t, as(t, 1000, b, "cat $D/mine && rm $D/mine"))
+	must(t, as(t, 1000, a, "umask 222 && echo kept > $D/readonly && mkdir $D/closed && mkdir -m 777 $D/to"))
+	for _, change := range []string{"echo x > $D/readonly", "echo x >> $D/readonly", "mv $D/closed $D/to"} {
+		if as(t, 1000, b, change) == nil {
+			t.Error("the owner needs no permission for", change)
+		}
+	}
+	wantContent(t, b+"/readonly", "kept\n")
 	must(t, unix.Chmod(a, 0o1777))
 	must(t, as(t, 1000, a, "touch $D/sticky"))
 	if as(t, 1001, b, "rm -f $D/sticky") == nil {

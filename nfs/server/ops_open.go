@@ -93,7 +93,8 @@ func opOpen(c *compound) proto.Status {
 	case file.Kind != proto.Reg:
 		return proto.ErrWrongType
 	}
-	if !created && (a.claim != proto.ClaimPrevious && !c.mayOpen(file, a.access) || a.truncates() && !c.mayOpen(file, proto.AccessWrite)) {
+	allowed := (a.claim == proto.ClaimPrevious || c.mayOpen(file, a.access)) && (!a.truncates() || c.mayOpen(file, proto.AccessWrite))
+	if !allowed && !created && !c.mayHaveCreated(file, a) {
 		return proto.ErrAccess
 	}
 	sid, st := c.x.open(c.client, file.Ino, a)
@@ -153,10 +154,13 @@ func (c *compound) mayOpen(f store.Attr, access uint32) bool {
 	if access&proto.AccessRead != 0 {
 		want |= 4
 	}
-	if c.may(f, want) || c.cred.UID == f.UID {
-		return true // the owner may use a file that it has just made read-only
-	}
-	return want == 4 && c.may(f, 1) // reading is necessary to execute
+	return c.may(f, want) || want == 4 && c.may(f, 1) // reading is necessary to execute
+}
+
+// mayHaveCreated reports whether a file looks as if the same OPEN had created it, and a restart of the server had lost the reply.
+// Its creator may write to it whatever its mode is.
+func (c *compound) mayHaveCreated(f store.Attr, a openArgs) bool {
+	return a.create && c.cred.UID == f.UID && f.Size == 0 && a.set.Mask.Has(proto.AttrMode) && a.set.Mode == f.Mode
 }
 
 // openName looks the name up, or creates the file.

@@ -219,6 +219,29 @@ func TestTruncationByOpenNeedsWritePermission(t *testing.T) {
 	}
 }
 
+// The kernel's client leaves the permission to open a file for writing to the server.
+func TestOwnerOpensNoReadOnlyFileForWriting(t *testing.T) {
+	w := newWire(t, t.TempDir())
+	w.join("a")
+	mode := func(m uint32) proto.SetAttr { return proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: m} }
+	_, err := w.x.vol.SetAttr(store.Root, mode(0o777), store.Origin{})
+	must(t, err)
+	try := func(what string, m uint32, want proto.Status) {
+		w.seq++
+		if st, _ := w.raw(w.requestOf(1000, w.seq, 2, openWith("f", proto.AccessWrite, mode(m)))); st != want {
+			t.Errorf("%s: %v", what, st)
+		}
+	}
+	try("its creation", 0o444, proto.OK)
+	try("that request again, as after a restart", 0o444, proto.OK)
+	try("another one", 0o644, proto.ErrAccess)
+	f, _, err := w.x.vol.Lookup(store.Root, "f")
+	must(t, err)
+	_, err = w.x.vol.Write(f.Ino, 0, []byte("data"), false, store.Origin{})
+	must(t, err)
+	try("when it has data", 0o444, proto.ErrAccess)
+}
+
 // The kernel's client leaves the permission to write to a directory to the server. One that moves gets another "..".
 func TestMoveOfADirectoryNeedsWritePermission(t *testing.T) {
 	w := newWire(t, t.TempDir())
