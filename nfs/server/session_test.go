@@ -219,13 +219,20 @@ func TestTruncationByOpenNeedsWritePermission(t *testing.T) {
 	}
 }
 
-// The kernel's client leaves the permission to open a file for writing to the server.
-func TestOwnerOpensNoReadOnlyFileForWriting(t *testing.T) {
+func mode(m uint32) proto.SetAttr { return proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: m} }
+
+// wireForAll has a session, and a root directory to which all users may write.
+func wireForAll(t *testing.T) *wire {
 	w := newWire(t, t.TempDir())
 	w.join("a")
-	mode := func(m uint32) proto.SetAttr { return proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: m} }
 	_, err := w.x.vol.SetAttr(store.Root, mode(0o777), store.Origin{})
 	must(t, err)
+	return w
+}
+
+// The kernel's client leaves the permission to open a file for writing to the server.
+func TestOwnerOpensNoReadOnlyFileForWriting(t *testing.T) {
+	w := wireForAll(t)
 	try := func(what string, m uint32, want proto.Status) {
 		w.seq++
 		if st, _ := w.raw(w.requestOf(1000, w.seq, 2, openWith("f", proto.AccessWrite, mode(m)))); st != want {
@@ -244,11 +251,7 @@ func TestOwnerOpensNoReadOnlyFileForWriting(t *testing.T) {
 
 // The kernel's client leaves the permission to write to a directory to the server. One that moves gets another "..".
 func TestMoveOfADirectoryNeedsWritePermission(t *testing.T) {
-	w := newWire(t, t.TempDir())
-	w.join("a")
-	mode := func(m uint32) proto.SetAttr { return proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: m} }
-	_, err := w.x.vol.SetAttr(store.Root, mode(0o777), store.Origin{})
-	must(t, err)
+	w := wireForAll(t)
 	dirs := map[string]store.Ino{"": store.Root}
 	for name, m := range map[string]uint32{"closed": 0o755, "open": 0o777, "to": 0o777} {
 		d, _, err := w.x.vol.Create(store.Root, name, store.Record{Kind: proto.Dir, Set: mode(m)})
