@@ -84,7 +84,8 @@ type delegation struct {
 
 	gathering  time.Time // when the first change was made that has not been sent
 	extensible bool      // the last change is a write that was never sent, also not before a restart of the server
-	saving     saving[uint32]
+
+	saving saving[uint32] // by the numbers of changes
 }
 
 type change struct {

@@ -324,10 +324,8 @@ func (f *File) close(by Caller) error {
 	err := f.fsync(by)
 	cerr := f.c.closeState(by, f.open)
 	f.mu.Lock()
-	for owner := range f.failed {
-		f.passOn(owner)
-	}
-	f.open, f.locks = nil, map[string]*heldLocks{}
+	f.open = nil
+	f.forgetOwners()
 	f.dropPending(f.pending...)
 	f.mu.Unlock()
 	if err == nil {
@@ -402,6 +400,14 @@ func (f *File) passOn(owner string) {
 		f.spoil(syscall.EIO)
 	}
 	delete(f.failed, owner)
+}
+
+// forgetOwners is called at the last close, with mu held.
+func (f *File) forgetOwners() {
+	for owner := range f.failed {
+		f.passOn(owner)
+	}
+	f.locks = map[string]*heldLocks{}
 }
 
 // dropPending forgets writes, if that has not happened yet. Called with mu held.

@@ -186,7 +186,7 @@ func (d *delegation) close(f *File) error {
 		return nil
 	}
 	f.mu.Lock()
-	f.locks, f.failed = map[string]*heldLocks{}, map[string]*loss{}
+	f.forgetOwners()
 	f.mu.Unlock()
 	d.mu.Lock()
 	if f.name != "" && f.habit.steps != (steps{}) {

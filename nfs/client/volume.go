@@ -217,7 +217,7 @@ func (c *Client) Save(by Caller, id uint64) error {
 // maxSaves limits the calls of Save that are remembered.
 const maxSaves = 1024
 
-// saving remembers calls of Save by their ids, with the number of the last change for which each waits.
+// saving remembers calls of Save by their ids, with the number of the last change for which each waits. Its owner's lock guards it.
 type saving[N uint32 | uint64] map[uint64]N
 
 // upTo returns that number for a call. newest is that of the last change until now.
