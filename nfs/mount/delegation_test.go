@@ -382,39 +382,49 @@ func TestEveryWriterHearsOfLostData(t *testing.T) {
 	must(t, open("f", os.O_WRONLY).Sync())
 }
 
-// A host is suspended while it has the volume for itself. Another one gets it after the lease.
-func TestAloneAndSuspended(t *testing.T) {
-	t.Parallel()
+// lostLock is a file that a suspended host has locked, and to which another one has written "other" since.
+type lostLock struct {
+	*volume
+	dir, other    string   // the mounts of both hosts
+	locked, again *os.File // the lock is that of the process, and was set through the first
+	resume        func()
+}
+
+// loseLock suspends a host while it has the volume for itself. Another one gets it after the lease.
+func loseLock(t *testing.T) lostLock {
 	v := newVolume(t)
-	d := v.mount(1)
+	l := lostLock{volume: v, dir: v.mount(1)}
 	v.alone(1)
 	second := v.later(2)
-	locked, err := os.Create(d + "/locked")
-	must(t, err)
-	defer locked.Close()
-	again := openReadWrite(t, locked.Name()) // the lock is that of the process
-	must(t, lock(locked, unix.F_WRLCK))
-	_, err = locked.WriteString("first")
-	must(t, err)
-	must(t, locked.Sync())
+	l.locked, l.again = openReadWrite(t, l.dir+"/locked"), openReadWrite(t, l.dir+"/locked")
+	must(t, lock(l.locked, unix.F_WRLCK))
+	_, err := l.locked.WriteString("first")
+	must(t, errors.Join(err, l.locked.Sync()))
 	st, _ := read(v.spec(1).stateFile())
 	must(t, unix.Kill(st.PID, unix.SIGSTOP))
-	defer unix.Kill(st.PID, unix.SIGCONT)
-	other := second()
-	must(t, os.WriteFile(other+"/locked", []byte("other"), 0o644))
-	must(t, unix.Kill(st.PID, unix.SIGCONT))
-	for i, f := range []*os.File{locked, again} {
+	l.resume = func() { must(t, unix.Kill(st.PID, unix.SIGCONT)) }
+	t.Cleanup(l.resume)
+	l.other = second()
+	must(t, os.WriteFile(l.other+"/locked", []byte("other"), 0o644))
+	return l
+}
+
+func TestAloneAndSuspended(t *testing.T) {
+	t.Parallel()
+	l := loseLock(t)
+	l.resume()
+	for i, f := range []*os.File{l.locked, l.again} {
 		if _, err := f.WriteAt([]byte("late"), 0); !errors.Is(err, syscall.EIO) {
 			t.Fatalf("a write to file %d under a lost lock: %v", i, err)
 		}
 	}
-	locked.Close()
-	again.Close()
-	if b, err := os.ReadFile(d + "/locked"); string(b) != "other" {
+	l.locked.Close()
+	l.again.Close()
+	if b, err := os.ReadFile(l.dir + "/locked"); string(b) != "other" {
 		t.Errorf("the first host reads %q, %v", b, err)
 	}
-	must(t, os.WriteFile(d+"/new", nil, 0o644))
-	if b, err := os.ReadFile(other + "/locked"); string(b) != "other" {
+	must(t, os.WriteFile(l.dir+"/new", nil, 0o644))
+	if b, err := os.ReadFile(l.other + "/locked"); string(b) != "other" {
 		t.Errorf("the other host reads %q, %v", b, err)
 	}
 }
@@ -422,30 +432,16 @@ func TestAloneAndSuspended(t *testing.T) {
 // A write already waits when its host finds that the lock is lost, which its process has set through another open file.
 func TestWaitingWriteUnderALostLock(t *testing.T) {
 	t.Parallel()
-	v := newVolume(t)
-	d := v.mount(1)
-	v.alone(1)
-	second := v.later(2)
-	locked, err := os.Create(d + "/locked")
-	must(t, err)
-	defer locked.Close()
-	again := openReadWrite(t, locked.Name())
-	must(t, lock(locked, unix.F_WRLCK))
-	must(t, locked.Sync())
-	st, _ := read(v.spec(1).stateFile())
-	must(t, unix.Kill(st.PID, unix.SIGSTOP))
-	defer unix.Kill(st.PID, unix.SIGCONT)
-	other := second()
-	must(t, os.WriteFile(other+"/locked", []byte("other"), 0o644))
-	v.ask("freeze")
-	must(t, unix.Kill(st.PID, unix.SIGCONT))
+	l := loseLock(t)
+	l.ask("freeze")
+	l.resume()
 	written := make(chan error, 1)
 	go func() {
-		_, err := again.WriteAt([]byte("late"), 0)
+		_, err := l.again.WriteAt([]byte("late"), 0)
 		written <- err
 	}()
 	time.Sleep(200 * time.Millisecond)
-	v.ask("thaw")
+	l.ask("thaw")
 	wantErr(t, <-written, syscall.EIO)
-	wantContent(t, other+"/locked", "other")
+	wantContent(t, l.other+"/locked", "other")
 }
