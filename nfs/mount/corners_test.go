@@ -239,16 +239,20 @@ func TestNewOwnerGetsNoPrivilegesFromAnotherHost(t *testing.T) {
 func TestWriteOfAUserRemovesPrivileges(t *testing.T) {
 	aloneAndShared(t, func(t *testing.T, dir string) {
 		openToAll(t, dir)
-		for _, write := range []string{"echo >>$D/f", "echo 1<>$D/f", ": >$D/f", "truncate -s 1 $D/f", "fallocate -l 99 $D/f"} {
-			for mode, want := range map[uint32]uint32{0o4777: 0o777, 0o6777: 0o777, 0o666: 0o666} {
-				must(t, errors.Join(os.WriteFile(dir+"/f", []byte("program"), 0o644), unix.Chmod(dir+"/f", mode), as(t, 1000, dir, write)))
-				var st unix.Stat_t
-				if err := unix.Stat(dir+"/f", &st); err != nil || st.Mode&0o7777 != want {
-					t.Errorf("%s: %#o has become %#o, %v", write, mode, st.Mode, err)
-				}
+		writesRemovePrivileges(t, dir)
+	})
+}
+
+func writesRemovePrivileges(t *testing.T, dir string) {
+	for _, write := range []string{"echo >>$D/f", "echo 1<>$D/f", ": >$D/f", "truncate -s 1 $D/f", "fallocate -l 99 $D/f"} {
+		for mode, want := range map[uint32]uint32{0o4777: 0o777, 0o6777: 0o777, 0o666: 0o666} {
+			must(t, errors.Join(os.WriteFile(dir+"/f", []byte("program"), 0o644), unix.Chmod(dir+"/f", mode), as(t, 1000, dir, write)))
+			var st unix.Stat_t
+			if err := unix.Stat(dir+"/f", &st); err != nil || st.Mode&0o7777 != want {
+				t.Errorf("%s: %#o has become %#o, %v", write, mode, st.Mode, err)
 			}
 		}
-	})
+	}
 }
 
 // A container keeps its mount, whatever the host does afterwards. The test runs alone, since other mounts have the same name.

@@ -47,7 +47,7 @@ type node struct {
 	size     knownSize
 	data     cachedData
 	maps     mapWrites
-	setuid   bool       // its last known mode has setuidBits
+	setuid   bool       // its last known mode has setuid bits
 	last     *fuse.Attr // of what can be open without keeping its inode: a directory, pipe or socket
 
 	locks map[string]locker // by owner
@@ -122,7 +122,7 @@ func (fs *fileSystem) enter(a *proto.Attr, out *fuse.EntryOut) {
 		n = &node{fh: a.FH, size: knownSize{bytes: a.Size}}
 		fs.nodes[a.Fileid] = n
 	}
-	n.setuid = setuidBits(a.Mode) != 0
+	n.setuid = proto.SetuidBits(a.Mode) != 0
 	if n.lookups++; a.Type != proto.Reg && a.Type != proto.Lnk {
 		n.last = new(out.Attr)
 	}

@@ -587,6 +587,7 @@ func ordinaryUser(t *testing.T, a, b string) {
 		}
 	}
 	wantContent(t, b+"/readonly", "kept\n")
+	writesRemovePrivileges(t, a)
 	must(t, unix.Chmod(a, 0o1777))
 	must(t, as(t, 1000, a, "touch $D/sticky"))
 	if as(t, 1001, b, "rm -f $D/sticky") == nil {

@@ -1,8 +1,6 @@
 package mount
 
 import (
-	"syscall"
-
 	"appliance/nfs/client"
 	"appliance/nfs/proto"
 
@@ -14,24 +12,15 @@ import (
 // for the extended attribute security.capability before each write. So it asks only before a change of size or owner, and
 // before the first write after it has got new attributes.
 
-// setuidBits returns the bits of a mode that a write without CAP_FSETID clears: S_ISUID, and S_ISGID if the group may
-// execute the file.
-func setuidBits(mode uint32) uint32 {
-	if mode&syscall.S_IXGRP == 0 {
-		return mode & syscall.S_ISUID
-	}
-	return mode & (syscall.S_ISUID | syscall.S_ISGID)
-}
-
 func (fs *fileSystem) noteMode(a *proto.Attr) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	if n := fs.nodes[a.Fileid]; n != nil {
-		n.setuid = setuidBits(a.Mode) != 0
+		n.setuid = proto.SetuidBits(a.Mode) != 0
 	}
 }
 
-// knownSetuid returns the server's handle of a node, and whether its last known mode has setuidBits.
+// knownSetuid returns the server's handle of a node, and whether its last known mode has setuid bits.
 func (fs *fileSystem) knownSetuid(ino uint64) (fh []byte, setuid bool) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -50,7 +39,7 @@ func keepsSetuid(h *fuse.InHeader) bool {
 		caps[0].Effective&(1<<unix.CAP_FSETID) != 0
 }
 
-// withoutSetuid adds to a change of owner or size that the setuidBits are cleared. The kernel asks for that whatever the mode is.
+// withoutSetuid adds to a change of owner or size that the setuid bits are cleared. The kernel asks for that whatever the mode is.
 // As for a write, a truncation relies on the last known one; a new owner must not get bits that another host has set since.
 func (fs *fileSystem) withoutSetuid(by client.Caller, ino uint64, set *proto.SetAttr) error {
 	fh, setuid := fs.knownSetuid(ino)
@@ -59,22 +48,22 @@ func (fs *fileSystem) withoutSetuid(by client.Caller, ino uint64, set *proto.Set
 		return nil
 	}
 	a, err := fs.c.Getattr(by, fh)
-	if err == nil && setuidBits(a.Mode) != 0 {
+	if err == nil && proto.SetuidBits(a.Mode) != 0 {
 		set.Mask.Set(proto.AttrMode)
-		set.Mode = a.Mode &^ setuidBits(a.Mode)
+		set.Mode = a.Mode &^ proto.SetuidBits(a.Mode)
 	}
 	return err
 }
 
-// clearSetuid clears the setuidBits of a file before a write.
+// clearSetuid clears the setuid bits of a file before a write.
 func (fs *fileSystem) clearSetuid(by client.Caller, h *handle) error {
 	fh, setuid := fs.knownSetuid(h.ino)
 	if !setuid {
 		return nil
 	}
 	a, err := fs.c.Getattr(by, fh)
-	if err == nil && setuidBits(a.Mode) != 0 {
-		a, err = fs.c.Setattr(by, fh, h.f, proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: a.Mode &^ setuidBits(a.Mode)})
+	if err == nil && proto.SetuidBits(a.Mode) != 0 {
+		a, err = fs.c.Setattr(by, fh, h.f, proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: a.Mode &^ proto.SetuidBits(a.Mode)})
 		fs.kernel.drop(h.ino, -1, 0) // only the attributes
 	}
 	if err == nil {

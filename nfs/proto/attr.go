@@ -276,3 +276,12 @@ func decodeSetTime(d *xdr.Decoder) (now bool, ns int64) {
 	d.Fail(ErrBadXDR)
 	return false, 0
 }
+
+// SetuidBits returns the bits of a file's mode that a new owner, or a write without CAP_FSETID, clears: S_ISUID, and S_ISGID if
+// the group may execute the file (chown(2)).
+func SetuidBits(mode uint32) uint32 {
+	if mode&0o010 == 0 {
+		return mode & 0o4000
+	}
+	return mode & 0o6000
+}

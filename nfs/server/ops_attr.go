@@ -210,9 +210,10 @@ func opSetattr(c *compound) proto.Status {
 		if set.Mask.Has(proto.AttrSize) {
 			defer c.changedData(c.cur)
 		}
-		lsn, err := c.x.vol.SetAttr(c.cur, set, c.currentOrigin())
+		change := c.withoutSetuid(a, set)
+		lsn, err := c.x.vol.SetAttr(c.cur, change, c.currentOrigin())
 		for c.x.vol.Mend(err) {
-			lsn, err = c.x.vol.SetAttr(c.cur, set, c.currentOrigin())
+			lsn, err = c.x.vol.SetAttr(c.cur, change, c.currentOrigin())
 		}
 		c.waitFor(lsn)
 		if err != nil {
@@ -221,6 +222,29 @@ func opSetattr(c *compound) proto.Status {
 	}
 	set.Mask.Encode(c.e)
 	return proto.OK
+}
+
+// withoutSetuid adds to a change of owner, or one of size by another user than root, that the file loses its setuid bits. The
+// kernel's client leaves that to the server. Ours always calls as root, and clears them by itself.
+func (c *compound) withoutSetuid(a store.Attr, s proto.SetAttr) proto.SetAttr {
+	bits := proto.SetuidBits(a.Mode)
+	clears := s.Mask.Has(proto.AttrOwner) || s.Mask.Has(proto.AttrGroup) || s.Mask.Has(proto.AttrSize) && c.cred.UID != 0
+	if clears && bits != 0 && a.Kind != proto.Dir && !s.Mask.Has(proto.AttrMode) {
+		s.Mask.Set(proto.AttrMode)
+		s.Mode = a.Mode &^ bits
+	}
+	return s
+}
+
+// clearSetuid clears the setuid bits of a file before another user than root changes its data.
+func (c *compound) clearSetuid(a store.Attr) proto.Status {
+	bits := proto.SetuidBits(a.Mode)
+	if bits == 0 || c.cred.UID == 0 || a.Kind != proto.Reg {
+		return proto.OK
+	}
+	lsn, err := c.x.vol.SetAttr(a.Ino, proto.SetAttr{Mask: proto.Bits(proto.AttrMode), Mode: a.Mode &^ bits}, store.Origin{})
+	c.waitFor(lsn)
+	return c.fail(err)
 }
 
 // maySet checks permissions (chmod(2), chown(2), utimensat(2)).

@@ -61,14 +61,15 @@ func (c *compound) mayRead(a store.Attr, sid proto.Stateid) proto.Status {
 	return proto.OK
 }
 
-func (c *compound) mayWrite(a store.Attr, sid proto.Stateid) proto.Status {
+// beginWrite checks that the request may change the data of the current file, and prepares that.
+func (c *compound) beginWrite(a store.Attr, sid proto.Stateid) proto.Status {
 	if st := c.ioState(sid, proto.AccessWrite); st != proto.OK {
 		return st
 	}
 	if (sid == proto.Anonymous || sid == proto.Bypass) && !c.may(a, 2) {
 		return proto.ErrAccess
 	}
-	return proto.OK
+	return c.clearSetuid(a)
 }
 
 func opRead(c *compound) proto.Status {
@@ -157,7 +158,7 @@ func (c *compound) changeRange(change func(ino store.Ino, off, n uint64) (lsn ui
 	if _, done := c.x.vol.Done(c.currentOrigin()); done || st != proto.OK {
 		return st
 	}
-	if st := c.mayWrite(a, sid); st != proto.OK {
+	if st := c.beginWrite(a, sid); st != proto.OK {
 		return st
 	}
 	defer c.changedData(c.cur)
@@ -192,7 +193,7 @@ func opWrite(c *compound) proto.Status {
 	o := c.currentOrigin()
 	_, done := c.x.vol.Done(o)
 	if !done {
-		if st := c.mayWrite(a, sid); st != proto.OK {
+		if st := c.beginWrite(a, sid); st != proto.OK {
 			return st
 		}
 		if off == proto.AppendOffset {

@@ -216,7 +216,7 @@ func (c *compound) truncateOnOpen(f store.Attr, a openArgs, created bool) proto.
 		return proto.OK
 	}
 	defer c.changedData(f.Ino)
-	lsn, err := c.x.vol.SetAttr(f.Ino, proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}, store.Origin{})
+	lsn, err := c.x.vol.SetAttr(f.Ino, c.withoutSetuid(f, proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}), store.Origin{})
 	c.waitFor(lsn)
 	return c.fail(err)
 }

@@ -278,6 +278,48 @@ func TestMoveOfADirectoryNeedsWritePermission(t *testing.T) {
 	}
 }
 
+// The kernel's client leaves it to the server to clear setuid bits.
+func TestChangesClearSetuidBits(t *testing.T) {
+	w := wireForAll(t)
+	onFile := func(op uint32, args func(*xdr.Encoder)) func(*xdr.Encoder) {
+		return func(e *xdr.Encoder) {
+			open("f", proto.AccessWrite)(e)
+			e.U32(op)
+			proto.Current.Encode(e)
+			args(e)
+		}
+	}
+	span := func(e *xdr.Encoder) { e.U64(0); e.U64(9) }
+	size := proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}
+	for name, change := range map[string]struct {
+		ops    int
+		encode func(*xdr.Encoder)
+		byRoot bool // clears them, too
+	}{
+		"write":      {3, onFile(proto.OpWrite, func(e *xdr.Encoder) { e.U64(0); e.U32(proto.Unstable); e.String("x") }), false},
+		"allocate":   {3, onFile(proto.OpAllocate, span), false},
+		"deallocate": {3, onFile(proto.OpDeallocate, span), false},
+		"truncate":   {3, onFile(proto.OpSetattr, size.Encode), false},
+		"O_TRUNC":    {2, openWith("f", proto.AccessWrite, size), false},
+		"chown":      {3, onFile(proto.OpSetattr, proto.SetAttr{Mask: proto.Bits(proto.AttrOwner)}.Encode), true},
+	} {
+		for before, want := range map[uint32]uint32{0o4777: 0o777, 0o6777: 0o777, 0o2666: 0o2666} {
+			for uid, want := range map[uint32]uint32{1000: want, 0: map[bool]uint32{true: want, false: before}[change.byRoot]} {
+				w.call(2, open("f", proto.AccessWrite))
+				f, _, err := w.x.vol.Lookup(store.Root, "f")
+				must(t, err)
+				_, err = w.x.vol.SetAttr(f.Ino, mode(before), store.Origin{})
+				must(t, err)
+				w.seq++
+				st, _ := w.raw(w.requestOf(uid, w.seq, change.ops, change.encode))
+				if a, err := w.x.vol.Attr(f.Ino); st != proto.OK || a.Mode != want {
+					t.Errorf("%s by user %d: %v; %#o has become %#o, %v", name, uid, st, before, a.Mode, err)
+				}
+			}
+		}
+	}
+}
+
 func TestFreeStateidOfOpenFile(t *testing.T) {
 	w := newWire(t, t.TempDir())
 	w.join("a")
