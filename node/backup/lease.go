@@ -47,7 +47,8 @@ func tasksOf(snap *state.Snapshot, words []string) (tasks []*model.Task) {
 type hold struct {
 	*Service
 	holder string
-	stop   func() // ends the extensions
+	over   time.Time // it takes the lease from another holder only if that has ended by this time
+	stop   func()    // ends the extensions
 
 	latest atomic.Uint64 // epoch; not the first if others have had the lease meanwhile
 
@@ -56,9 +57,13 @@ type hold struct {
 	until time.Time // nobody else has had the lease before this time
 }
 
-// hold takes model.HookLease for some tasks. The caller must call release or stop.
-func (s *Service) hold(ctx context.Context, tasks []string) (*hold, error) {
-	h := &hold{Service: s, holder: rand.Text() + " " + strings.Join(tasks, " ")}
+// onlyReleased is a time before the end of every lease that is not released.
+var onlyReleased = time.Unix(0, 0).UTC()
+
+// hold takes model.HookLease for some tasks, if it is released or has ended by the time over. One that has expired later
+// names other tasks, which may be frozen. The caller must call release or stop.
+func (s *Service) hold(ctx context.Context, tasks []string, over time.Time) (*hold, error) {
+	h := &hold{Service: s, holder: rand.Text() + " " + strings.Join(tasks, " "), over: over}
 	if err := h.take(ctx); err != nil {
 		return nil, err
 	}
@@ -78,6 +83,8 @@ func (h *hold) take(ctx context.Context) error {
 	defer cancel()
 	now := time.Now()
 	take := &command.TakeLease{Name: model.HookLease, Holder: h.holder, At: now.UTC(), TTL: hookLeaseTTL}
+	until := take.HeldUntil(now)
+	take.At, take.TTL = h.over, take.At.Add(take.TTL).Sub(h.over) // the same end
 	res, err := command.Do(ctx, h.Proposer, take)
 	if err != nil {
 		return err
@@ -90,7 +97,7 @@ func (h *hold) take(ctx context.Context) error {
 	defer h.mu.Unlock()
 	h.latest.Store(max(h.latest.Load(), lease.Epoch))
 	if h.epoch == 0 || h.epoch == lease.Epoch {
-		h.epoch, h.until = lease.Epoch, take.HeldUntil(now)
+		h.epoch, h.until = lease.Epoch, until
 	}
 	return nil
 }
@@ -127,7 +134,7 @@ func (w *writer) holdInTurn(ctx context.Context, tasks []string) (*hold, error) 
 	waiting := sync.OnceFunc(func() { w.report("waiting for the commands of another backup") })
 	for {
 		if w.settle(ctx, w.Store.Snapshot()) {
-			if h, err := w.hold(ctx, tasks); model.CodeOf(err) != model.CodeConflict {
+			if h, err := w.hold(ctx, tasks, onlyReleased); model.CodeOf(err) != model.CodeConflict {
 				return h, err
 			}
 		}
@@ -162,7 +169,7 @@ func (s *Service) settle(ctx context.Context, snap *state.Snapshot) (released bo
 	}
 	_, ids, _ := strings.Cut(lease.Holder, " ")
 	words := strings.Fields(ids)
-	h, err := s.hold(ctx, words)
+	h, err := s.hold(ctx, words, lease.Expires)
 	if err != nil {
 		return false // another master does it, or the next attempt
 	}

@@ -261,3 +261,60 @@ func TestMasterThatHasLostTheLeaseFreezesNoFurtherApp(t *testing.T) {
 		lacks("without:before:/test/web", "without:before:/test/db")
 	})
 }
+
+// freezeAndLose has a master freeze another app than db, and be lost until its lease has expired.
+func (c *frozen) freezeAndLose() (lacks func(...string)) {
+	c.Deploy(model.AppSpec{ID: "/test/app", Instances: 1, Backup: &model.BackupHooks{Before: []string{"lock"}, After: []string{"unlock"}}})
+	c.Run("app.1", "/test/app", "agent")
+	lost := c.master("lost")
+	lacks = lost.backUp()
+	lost.cut.Store(true)
+	c.after(2*hookLeaseTTL, "lock by lost")
+	return lacks
+}
+
+// Only the lease tells which apps a lost master has frozen.
+func TestMasterThatReturnsLeavesTheLeaseOfALostOne(t *testing.T) {
+	withFrozenApp(t, func(c *frozen) {
+		c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Backup: &model.BackupHooks{Before: []string{"dump"}}})
+		c.Observe("db.1", model.TaskKilled, nil)
+		c.Run("db.2", "/test/db", "agent")
+		a := c.master("a")
+		stop := c.master("leader").lead()
+		lacks := a.backUp()
+		a.cut.Store(true)
+		c.after(hookLeaseTTL+2*time.Second, "dump by a")
+		stop()
+		lost := c.freezeAndLose()
+		a.cut.Store(false)
+		lacks("without:before:/test/db")
+		defer c.master("next").lead()()
+		c.after(2*time.Second, "unlock by next")
+		lost("without:before:/test/app", "without:after:/test/app", "without:before:/test/db")
+	})
+}
+
+// A master whose state is behind takes the lease for released, or for that of an earlier backup.
+func TestMasterThatIsBehindLeavesTheLeaseOfALostOne(t *testing.T) {
+	for _, earlier := range []bool{false, true} {
+		withFrozenApp(t, func(c *frozen) {
+			behind := commandtest.New()
+			behind.Node("agent", "10.0.0.9", model.RoleAgent)
+			behind.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Backup: &model.BackupHooks{}})
+			behind.Run("db.1", "/test/db", "agent")
+			if earlier {
+				behind.Must(&command.TakeLease{Name: model.HookLease, Holder: "earlier", At: time.Now().Add(-time.Hour), TTL: hookLeaseTTL})
+			}
+			lost := c.freezeAndLose()
+			a := c.master("a")
+			a.Store = behind.Store
+			lacks := a.backUp()
+			time.Sleep(5 * time.Second)
+			defer c.master("leader").lead()()
+			c.after(2*time.Second, "unlock by leader")
+			behind.Must(&command.ReleaseLease{Name: model.HookLease, Holder: "earlier"})
+			lacks()
+			lost("without:before:/test/app", "without:after:/test/app", "without:before:/test/db")
+		})
+	}
+}
