@@ -436,10 +436,11 @@ func (n *Node) exec(ctx context.Context, t *model.Task, spec runtime.ExecSpec) (
 }
 
 // save makes the changes of one of this node's tasks durable.
-func (n *Node) save(ctx context.Context, t *model.Task) {
+func (n *Node) save(ctx context.Context, t *model.Task) error {
 	if release := state.Releases.Get(n.store.Snapshot(), model.ReleaseKey(t.App, t.Release)); n.agent != nil && release != nil {
-		n.agent.Save(ctx, t, &release.Spec)
+		return n.agent.Save(ctx, t, &release.Spec)
 	}
+	return nil
 }
 
 func (n *Node) openAPI(context.Context) error {

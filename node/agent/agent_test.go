@@ -355,6 +355,21 @@ func TestTaskEndsAfterItsChangesAreSaved(t *testing.T) {
 	b.state("web.1", model.TaskFinished)
 }
 
+// A backup must not count on them.
+func TestSaveNamesTheVolumeWhoseServerIsAway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		a := &Agent{cfg: Config{Store: state.New(), Volumes: mounted(dir), Log: slog.New(slog.DiscardHandler)}}
+		task, spec := &model.Task{ID: "web.1", App: "/test/web"}, &model.AppSpec{Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}}
+		if err := errors.Join(a.Save(t.Context(), task, spec), os.WriteFile(dir+"/unsaved", nil, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		if err := a.Save(t.Context(), task, spec); err == nil || !strings.Contains(err.Error(), "volume data") {
+			t.Errorf("it says %v", err)
+		}
+	})
+}
+
 // It can write until it is removed.
 func TestChangesOfAContainerThatMayRunAreSavedAfterItsRemoval(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"time"
 
@@ -37,19 +38,19 @@ const (
 
 // saveVolumes makes the last changes of a task durable. Once it has ended, the node may be fenced before it has sent them.
 func (w *worker) saveVolumes(ctx context.Context) {
-	w.a.save(ctx, &w.task, &w.spec, func(volume string) {
+	_ = w.a.save(ctx, &w.task, &w.spec, func(volume string) { // it is logged
 		w.withdraw("it has ended, and its last changes to volume " + volume + " are being saved")
 	})
 }
 
 // Save makes the changes durable that only this node has of the volumes of a task. spec is that of its release. It waits for
 // their servers as long as the end of a task does.
-func (a *Agent) Save(ctx context.Context, t *model.Task, spec *model.AppSpec) {
-	a.save(ctx, t, spec, func(string) {})
+func (a *Agent) Save(ctx context.Context, t *model.Task, spec *model.AppSpec) error {
+	return a.save(ctx, t, spec, func(string) {})
 }
 
 // save calls slow for each volume that takes longer than slowSave.
-func (a *Agent) save(ctx context.Context, t *model.Task, spec *model.AppSpec, slow func(volume string)) {
+func (a *Agent) save(ctx context.Context, t *model.Task, spec *model.AppSpec, slow func(volume string)) (failed error) {
 	limited, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
 	for _, c := range a.claims(t, spec) {
@@ -68,7 +69,11 @@ func (a *Agent) save(ctx context.Context, t *model.Task, spec *model.AppSpec, sl
 		if err != nil && ctx.Err() == nil {
 			a.cfg.Log.Warn("the last changes of a task that were not synced may be lost", "task", t.ID, "volume", c.Volume, "err", err)
 		}
+		if err != nil && failed == nil {
+			failed = fmt.Errorf("volume %s: %w", c.Volume, err)
+		}
 	}
+	return failed
 }
 
 // withdraw keeps requests away from a task that is ready.

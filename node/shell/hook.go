@@ -26,7 +26,7 @@ const (
 const killTime = 5 * time.Second
 
 // run is Run. Before a command of Server.Command it kills the previous one, which a crash of this node may have left: that
-// must not freeze an app after this one has let it go on. Afterwards it saves what the app has written.
+// must not freeze an app after this one has let it go on. Afterwards it saves what the app has written, or fails.
 func (s *Server) run(ctx context.Context, t *model.Task, spec runtime.ExecSpec) (int, error) {
 	if s.superseded(spec.Env) {
 		return 0, model.Errorf(model.CodeUnavailable, "another master runs the commands of a backup now")
@@ -39,7 +39,9 @@ func (s *Server) run(ctx context.Context, t *model.Task, spec runtime.ExecSpec) 
 	}
 	code, err := s.Run(ctx, t, spec)
 	if hook && err == nil && s.Save != nil {
-		s.Save(ctx, t)
+		if err := s.Save(ctx, t); err != nil && code == 0 { // not CodeUnavailable, with which it is repeated
+			return 0, model.Errorf(model.CodeConflict, "it has run, but what the app has written was not saved").Because("%v", err).Try("see: appliance volumes")
+		}
 	}
 	return code, err
 }

@@ -28,7 +28,7 @@ type Server struct {
 	// Run runs a command in a container of this node.
 	Run func(ctx context.Context, t *model.Task, spec runtime.ExecSpec) (int, error)
 	// Save waits until a task's changes to its volumes are durable; may be nil. See agent.Agent.Save.
-	Save func(ctx context.Context, t *model.Task)
+	Save func(ctx context.Context, t *model.Task) error
 	// Runtime has the containers of this node; nil if it runs none.
 	Runtime runtime.Runtime
 }

@@ -2,6 +2,7 @@ package shell
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http/httptest"
 	"slices"
@@ -68,7 +69,7 @@ func TestCommandOnAnyNode(t *testing.T) {
 func TestCommandEndsAfterItsChangesAreSaved(t *testing.T) {
 	var did []string
 	s := &Server{Node: "id-a", Store: commandtest.New().Store,
-		Save: func(_ context.Context, t *model.Task) { did = append(did, "save "+t.ID) },
+		Save: func(_ context.Context, t *model.Task) error { did = append(did, "save "+t.ID); return nil },
 		Run: func(_ context.Context, _ *model.Task, s runtime.ExecSpec) (int, error) {
 			did = append(did, s.Args[0])
 			return 0, nil
@@ -77,5 +78,31 @@ func TestCommandEndsAfterItsChangesAreSaved(t *testing.T) {
 	_, _ = s.run(t.Context(), task, runtime.ExecSpec{Args: []string{"of a user"}})
 	if _, err := s.Command(t.Context(), task, 1, []string{"dump"}, new(strings.Builder)); err != nil || !slices.Equal(did, []string{"of a user", "dump", "save ta"}) {
 		t.Errorf("%q, %v", did, err)
+	}
+}
+
+// The copy may lack the dump. With CodeUnavailable the command would be repeated, although it has run.
+func TestCommandFailsIfItsChangesAreNotSaved(t *testing.T) {
+	c, exit := commandtest.New(), 0
+	agent := &Server{Node: "id-a", Store: c.Store,
+		Save: func(context.Context, *model.Task) error { return errors.New("its server is away") },
+		Run:  func(context.Context, *model.Task, runtime.ExecSpec) (int, error) { return exit, nil }}
+	node := httptest.NewUnstartedServer(agent)
+	node.EnableHTTP2 = true
+	node.StartTLS()
+	defer node.Close()
+	c.Node("a", node.Listener.Addr().String(), model.RoleAgent)
+	c.Deploy(model.AppSpec{ID: "/test/app", Instances: 1})
+	c.Run("ta", "/test/app", "a")
+	task := state.Tasks.Get(c.Store.Snapshot(), "ta")
+	for _, from := range []*Server{agent, {Node: "id-m", Master: true, Store: c.Store, Client: node.Client()}} {
+		_, err := from.Command(t.Context(), task, 1, []string{"dump"}, new(strings.Builder))
+		if err == nil || !strings.Contains(err.Error(), "its server is away") || model.CodeOf(err) == model.CodeUnavailable {
+			t.Errorf("from %s: %v", from.Node, err)
+		}
+	}
+	exit = 3 // says more
+	if code, err := agent.Command(t.Context(), task, 1, []string{"dump"}, new(strings.Builder)); code != 3 || err != nil {
+		t.Errorf("a command that has failed: %d, %v", code, err)
 	}
 }
