@@ -492,7 +492,7 @@ func (n *Node) openArchives(context.Context) error {
 	if n.voter == nil {
 		return nil
 	}
-	n.archives = archives.New(archives.Config{Node: n.cfg, Store: n.store, Term: n.term, Fresh: n.core.Fresh, Version: n.version, Log: n.log})
+	n.archives = archives.New(archives.Config{Node: n.cfg, Store: n.store, Term: n.term, Sync: n.core.Linearize, Version: n.version, Log: n.log})
 	n.part("archives", n.archives.Run)
 	return nil
 }

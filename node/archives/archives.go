@@ -20,8 +20,8 @@ import (
 type Config struct {
 	Node    config.Config
 	Store   *state.Store
-	Term    func() uint64 // term of the last entry
-	Fresh   func() bool   // reports whether the state follows a master
+	Term    func() uint64               // term of the last entry
+	Sync    func(context.Context) error // waits for the newest state
 	Version string
 	Log     *slog.Logger
 }
@@ -37,7 +37,7 @@ type Archives struct {
 func New(c Config) *Archives {
 	aside, dir := c.Node.Dir(config.DamagedDir), c.Node.Dir("audit")
 	return &Archives{
-		snapshots: &snapshots{dir: c.Node.Dir(config.SnapshotDir), aside: aside, store: c.Store, term: c.Term, fresh: c.Fresh, version: c.Version, log: c.Log},
+		snapshots: &snapshots{dir: c.Node.Dir(config.SnapshotDir), aside: aside, store: c.Store, term: c.Term, sync: c.Sync, version: c.Version, log: c.Log},
 		audit:     &auditFile{dir: dir, aside: aside, store: c.Store, each: auditPerFile, log: c.Log},
 		check:     &auditCheck{dir: dir, pause: auditCheckPause, log: c.Log},
 	}

@@ -27,9 +27,9 @@ func TestDamagedSnapshotsAreReplaced(t *testing.T) {
 	var log bytes.Buffer
 	start := func() *snapshots {
 		return &snapshots{dir: filepath.Join(dir, config.SnapshotDir), aside: filepath.Join(dir, config.DamagedDir), store: c.Store, term: func() uint64 { return 1 },
-			fresh: func() bool { return true }, log: slog.New(slog.NewTextHandler(&log, nil))}
+			sync: func(context.Context) error { return nil }, log: slog.New(slog.NewTextHandler(&log, nil))}
 	}
-	path, err := start().step(commandtest.Start)
+	path, err := start().step(t.Context(), commandtest.Start)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +37,7 @@ func TestDamagedSnapshotsAreReplaced(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if again, err := start().step(commandtest.Start.Add(time.Minute)); again != "" || err != nil || log.Len() > 0 {
+	if again, err := start().step(t.Context(), commandtest.Start.Add(time.Minute)); again != "" || err != nil || log.Len() > 0 {
 		t.Fatalf("an intact one: %q %v %s", again, err, log.String())
 	}
 	for i := 0; i < len(raw); i += 1 + len(raw)/20 {
@@ -48,7 +48,7 @@ func TestDamagedSnapshotsAreReplaced(t *testing.T) {
 			if err := os.WriteFile(path, harmed, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			again, err := start().step(commandtest.Start)
+			again, err := start().step(t.Context(), commandtest.Start)
 			if err != nil || again != path || !strings.Contains(log.String(), path) {
 				t.Fatalf("byte %d: %q %v, logged %q", i, again, err, log.String())
 			}

@@ -41,7 +41,7 @@ type snapshots struct {
 	checked bool   // the files of earlier processes were verified
 	store   *state.Store
 	term    func() uint64
-	fresh   func() bool // reports whether the state follows a master
+	sync    func(context.Context) error // waits for the newest state
 	version string
 	log     *slog.Logger
 }
@@ -53,7 +53,7 @@ func (s *snapshots) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		path, err := s.step(time.Now().UTC())
+		path, err := s.step(ctx, time.Now().UTC())
 		switch {
 		case err != nil:
 			s.log.Error("cannot save a snapshot of the cluster", "dir", s.dir, "err", err)
@@ -66,8 +66,10 @@ func (s *snapshots) Run(ctx context.Context) error {
 
 // step saves a snapshot if one is due and the state has changed, and removes
 // the oldest files beyond snapshotKeep. It returns the new file.
-func (s *snapshots) step(now time.Time) (string, error) {
-	if !s.fresh() {
+func (s *snapshots) step(ctx context.Context, now time.Time) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, snapshotLook)
+	defer cancel()
+	if s.sync(ctx) != nil { // an old state would get the present time, and delay the next snapshot
 		return "", nil
 	}
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {

@@ -1,12 +1,16 @@
 package archives
 
 import (
+	"context"
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"appliance/node/config"
 	"appliance/raft/archive"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
@@ -16,21 +20,21 @@ import (
 func TestScheduledSnapshots(t *testing.T) {
 	c := commandtest.New()
 	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c1"}})
-	fresh := false
+	away := errors.New("no leader")
 	s := &snapshots{dir: filepath.Join(t.TempDir(), "snapshots"), store: c.Store, term: func() uint64 { return 4 },
-		fresh: func() bool { return fresh }, log: slog.New(slog.DiscardHandler)}
+		sync: func(context.Context) error { return away }, log: slog.New(slog.DiscardHandler)}
 	now := commandtest.Start
 	change := func() { c.Must(&command.KVTxn{Ops: []command.KVOp{{Verb: "set", Key: "a"}}}) }
 	step := func(name string, saved bool) string {
 		t.Helper()
-		path, err := s.step(now)
+		path, err := s.step(t.Context(), now)
 		if err != nil || (path != "") != saved {
 			t.Fatalf("%s: %q %v", name, path, err)
 		}
 		return path
 	}
 	step("no contact with the masters", false)
-	fresh = true
+	away = nil
 	path := step("first", true)
 	file, err := os.Open(path)
 	if err != nil {
@@ -83,4 +87,25 @@ func TestScheduledSnapshots(t *testing.T) {
 	change()
 	now = now.Add(snapshotLook)
 	step("too early after a recovery", false)
+}
+
+// A master that returns knows the leader long before it has its entries. Its old state would pass for the newest snapshot.
+func TestMasterThatIsBehindSavesNoSnapshot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, node := commandtest.New(), config.Config{Data: t.TempDir()}
+		c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c1"}})
+		newest := c.Store.Index() + 1
+		a := New(Config{Node: node, Store: c.Store, Term: func() uint64 { return 1 }, Log: slog.New(slog.DiscardHandler),
+			Sync: func(ctx context.Context) error { return c.Store.WaitIndex(ctx, newest) }})
+		go func() { _ = a.snapshots.Run(t.Context()) }()
+		time.Sleep(time.Hour)
+		if at, index := Newest(node.Dir(config.SnapshotDir)); !at.IsZero() {
+			t.Errorf("it has saved entry %d of %d", index, newest)
+		}
+		c.Must(&command.KVTxn{Ops: []command.KVOp{{Verb: "set", Key: "a"}}})
+		time.Sleep(2 * snapshotLook)
+		if at, index := Newest(node.Dir(config.SnapshotDir)); index != newest || time.Since(at) > 3*snapshotLook {
+			t.Errorf("after it has caught up: entry %d of %d, from %s", index, newest, at)
+		}
+	})
 }
