@@ -71,7 +71,8 @@ so; their output is in journalctl -u appliance-backup.
 Each begins up to 5 minutes after its time. No other master takes over: if this one is
 lost or leaves, run the command on another.`,
 		Example: "  appliance backup schedule /mnt/backup\n  appliance backup schedule /mnt/backup --at hourly --keep 48\n  appliance backup schedule --off"}
-	cmd.Flags().StringVar(&at, "at", "03:00", "when: a time of day, hourly, weekly, or another one that systemd.time(7) knows")
+	// No change to summer time skips the default; systemd would leave out that backup.
+	cmd.Flags().StringVar(&at, "at", "04:00", "when: a time of day, hourly, weekly, or another one that systemd.time(7) knows")
 	cmd.Flags().IntVar(&keep, "keep", 30, "how many backups to keep; 0 keeps all")
 	request := a.backupFlags(cmd, true)
 	cmd.Flags().BoolVar(&off, "off", false, "make no more backups; those that exist stay")
@@ -134,10 +135,10 @@ func checkSchedule(where, at string, keep int) (every time.Duration, err error) 
 		out, err = exec.Command("systemd-analyze", "calendar", "--", at).CombinedOutput()
 	}
 	if err != nil || strings.ContainsAny(at, "\n%") {
-		return 0, model.Errorf(model.CodeInvalid, "%q is not a time", at).Because("%.200s", strings.TrimSpace(string(out))).Try("such as 03:00, hourly, weekly or Mon..Fri 22:00")
+		return 0, model.Errorf(model.CodeInvalid, "%q is not a time", at).Because("%.200s", strings.TrimSpace(string(out))).Try("such as 04:00, hourly, weekly or Mon..Fri 22:00")
 	}
 	if strings.Contains(string(out), "Next elapse: never") {
-		return 0, model.Errorf(model.CodeInvalid, "%q is in the past", at).Try("name a time that comes again, such as 03:00, hourly or weekly")
+		return 0, model.Errorf(model.CodeInvalid, "%q is in the past", at).Try("name a time that comes again, such as 04:00, hourly or weekly")
 	}
 	var last time.Time
 	for _, m := range regexp.MustCompile(`: \w{3} ([\d-]{10} [\d:]{8}) UTC`).FindAllSubmatch(out, -1) {

@@ -142,3 +142,14 @@ func TestS3Keys(t *testing.T) {
 		t.Errorf("%+v, %v", got, err)
 	}
 }
+
+// systemd leaves out a time that the change to summer time skips.
+func TestDefaultTimeComesEachNight(t *testing.T) {
+	needs.Tool(t, "systemd-analyze", "systemd")
+	at := new(app).backupScheduleCmd().Flag("at").DefValue
+	for _, zone := range []string{"Europe/London", "Europe/Berlin", "Europe/Helsinki", "America/New_York", "America/Santiago", "Pacific/Chatham"} {
+		if every, err := checkSchedule("/mnt/backup", at+" "+zone, 1); err != nil || every > 25*time.Hour {
+			t.Errorf("%s in %s: up to %s between two, %v", at, zone, every, err)
+		}
+	}
+}
