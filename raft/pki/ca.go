@@ -31,6 +31,8 @@ const (
 // ErrCSR says that a certificate request is malformed or not signed by its own key.
 var ErrCSR = errors.New("certificate request is not valid")
 
+var errOtherKey = errors.New("load CA: the key does not belong to the certificate: restore both from one backup")
+
 // CA signs node certificates. Safe for concurrent use.
 type CA struct {
 	Cert    *x509.Certificate
@@ -85,7 +87,7 @@ func LoadCA(certPEM, keyPEM []byte) (*CA, error) {
 	}
 	pub, ok := key.Public().(interface{ Equal(crypto.PublicKey) bool })
 	if !ok || !pub.Equal(cert.PublicKey) {
-		return nil, errors.New("load CA: the key does not belong to the certificate: restore both from one backup")
+		return nil, errOtherKey
 	}
 	cluster, err := ClusterOf(cert)
 	if err != nil {

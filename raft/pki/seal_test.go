@@ -167,3 +167,29 @@ func TestVault(t *testing.T) {
 		}
 	}
 }
+
+// Whoever gets the disk of a master later must not find the key of a CA that was replaced.
+func TestKeyOfTheFirstCAIsRemovedWithItsCopy(t *testing.T) {
+	d, ca, next := Dir(t.TempDir()), newCA(t, "c1"), newCA(t, "c1")
+	first, _ := ca.KeyPEM()
+	if err := d.SaveCA(ca.CertPEM(), first); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		name   string
+		bundle []byte
+		stays  bool
+	}{
+		{"trusted", append(next.CertPEM(), ca.CertPEM()...), true},
+		{"the CAs cannot be read", []byte("damaged"), true},
+		{"replaced", next.CertPEM(), false},
+	} {
+		if err := d.SaveBundle(c.bundle); err != nil {
+			t.Fatal(err)
+		}
+		err := d.RemoveOldCAKey()
+		if key, _ := d.read(fileCAKey); bytes.Equal(key, first) != c.stays {
+			t.Errorf("%s: the key is there: %t (%v)", c.name, !c.stays, err)
+		}
+	}
+}

@@ -11,8 +11,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-
-	"appliance/raft/durable"
 )
 
 // dirKeys has the private keys of a master other than ca.key, one per file, which
@@ -167,12 +165,16 @@ func (d Dir) RemoveKey(id string) error {
 	return Dir(filepath.Join(string(d), dirKeys)).remove(filepath.Base(id) + keyExt)
 }
 
-// RemoveOldCAKey removes ca.key if its CA is no longer trusted.
+// RemoveOldCAKey removes ca.key if its CA is no longer trusted. If that cannot be told, the key stays.
 func (d Dir) RemoveOldCAKey() error {
-	if _, err := d.firstCA(); err == nil || errors.Is(err, fs.ErrNotExist) {
+	switch _, err := d.firstCA(); {
+	case errors.Is(err, errOtherKey):
+		return d.remove(fileCAKey)
+	case errors.Is(err, fs.ErrNotExist):
 		return nil
+	default:
+		return err
 	}
-	return errors.Join(os.Remove(filepath.Join(string(d), fileCAKey)), durable.SyncDir(string(d)))
 }
 
 // LoadAuthority returns a CA with its key from the directory.
