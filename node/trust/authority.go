@@ -19,7 +19,7 @@ import (
 type Authority struct {
 	dir   pki.Dir
 	keys  *pki.Keychain
-	trust func() *model.Trust // nil if the state has none
+	trust func() *model.Trust // nil if the state has none, or may be old
 
 	mu    sync.Mutex
 	held  map[string]*pki.CA          // CAs with private keys, by digest

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"appliance/node/config"
@@ -56,6 +57,8 @@ type Keeper struct {
 	ca      *Authority   // masters only
 	joining *http.Client // to masters, on join connections
 	Secrets *Secrets
+
+	checked atomic.Pointer[model.Trust] // the last rings that isCurrent has confirmed
 
 	mu          sync.Mutex
 	made        map[string]bool // keys created here that may not be in the state yet
@@ -139,13 +142,14 @@ func (k *Keeper) current() *model.Trust {
 	return nil
 }
 
-// confirmed is current, but nil without contact to a master: the state may be
-// old.
+// confirmed is current, but nil until isCurrent has confirmed these rings, and
+// without contact to a master: the state may be old. Contact alone proves
+// nothing, since a restarted master has it before it has caught up.
 func (k *Keeper) confirmed() *model.Trust {
-	if !k.Fresh() {
-		return nil
+	if t := k.current(); t == k.checked.Load() && k.Fresh() {
+		return t
 	}
-	return k.current()
+	return nil
 }
 
 // Signer returns the CA for new join tokens: the one that remains after a
@@ -189,7 +193,11 @@ func (k *Keeper) isCurrent(ctx context.Context, t *model.Trust) bool {
 		return false
 	}
 	c := clusterOf(k.Store.Snapshot())
-	return c != nil && c.Trust == t
+	if c == nil || c.Trust != t {
+		return false
+	}
+	k.checked.Store(t)
+	return true
 }
 
 // updateCAs trusts the CAs of the state.

@@ -371,6 +371,10 @@ func TestMasterKilledDuringARotationRecovers(t *testing.T) {
 			w.until("mm2 can call mm1", func() bool {
 				return pki.DigestOf(mm2.Keys.CA()).String() == w.trust().CA.Active && mm2.hello(mm1.addr) == nil && mm1.hello(mm2.addr) == nil
 			})
+			// It has contact now, but is behind. An agent with a certificate of the old CA would be locked out.
+			if ca, err := mm2.ca.Issuer(); err != nil || ca.Digest().String() == first {
+				t.Errorf("mm2 signs with the dropped CA: %v", err)
+			}
 		})
 	}
 }
