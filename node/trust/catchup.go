@@ -18,9 +18,10 @@ import (
 // whether the CA has changed.
 const staleAfter = 3 * time.Second
 
-// catchUp asks a master for the trusted CAs if this node has no contact: the
-// cause may be that it has missed a rotation. On join connections the masters
-// use a certificate of the CA that the node knows, as long as that is trusted.
+// catchUp asks the masters for the trusted CAs if this node has no contact: the
+// cause may be that it has missed a rotation, as some of them may have. On join
+// connections the masters use a certificate of the CA that the node knows, as
+// long as that is trusted.
 func (k *Keeper) catchUp(ctx context.Context) error {
 	if k.Fresh() {
 		k.lastContact, k.contactErr = time.Now(), nil
@@ -31,7 +32,7 @@ func (k *Keeper) catchUp(ctx context.Context) error {
 	}
 	k.lastContact = time.Now() // ask again after the same time
 	var last error
-	refused := false
+	refused, answered, known := false, false, len(k.Keys.CAs())
 	for _, addr := range k.Masters() {
 		if addr == k.Node.Addr() {
 			continue
@@ -44,10 +45,15 @@ func (k *Keeper) catchUp(ctx context.Context) error {
 			last, refused = err, refused || refusedUs(err)
 			continue
 		}
-		k.contactErr = nil
-		return k.learn(ans.CAs)
+		k.contactErr, answered = nil, true
+		if err := k.learn(ans.CAs); err != nil || len(k.Keys.CAs()) > known {
+			return err
+		}
 	}
 	k.contactErr = nil // no answer at all is reported elsewhere
+	if answered {
+		return nil
+	}
 	if errors.Is(last, wire.ErrRefused) {
 		k.contactErr = errUnknownCA
 	}

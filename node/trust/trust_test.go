@@ -36,6 +36,8 @@ type testCluster struct {
 	t       *testing.T
 	mu      sync.Mutex
 	masters []string
+
+	reversed atomic.Bool // nodes ask the first master last
 }
 
 // testNode is one of its nodes.
@@ -76,6 +78,15 @@ func (w *testCluster) list() []string {
 	return append([]string(nil), w.masters...)
 }
 
+// others returns the masters that a node asks.
+func (w *testCluster) others(self string) []string {
+	out := slices.DeleteFunc(w.list(), func(a string) bool { return a == self })
+	if w.reversed.Load() {
+		slices.Reverse(out)
+	}
+	return out
+}
+
 // start starts a node; it has no contact until it can call a master.
 func (w *testCluster) start(cfg config.Config, store *state.Store) *testNode {
 	w.t.Helper()
@@ -86,7 +97,7 @@ func (w *testCluster) start(cfg config.Config, store *state.Store) *testNode {
 	log := slog.New(slog.DiscardHandler)
 	r := &testNode{cluster: w, dialer: wire.NewDialer(keys)}
 	k, err := Open(Config{Node: cfg, Keys: keys, Store: store, Proposer: w.Cluster, Client: r.dialer.Client(), Log: log,
-		Masters: func() []string { return slices.DeleteFunc(w.list(), func(a string) bool { return a == r.addr }) },
+		Masters: func() []string { return w.others(r.addr) },
 		Fresh:   func() bool { return r.Keeper != nil && r.hello(w.list()[0]) == nil },
 		Sync: func(context.Context) error {
 			if store != w.Store {
@@ -377,6 +388,28 @@ func TestMasterKilledDuringARotationRecovers(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Two of five masters may be away while the CA changes. Each is then the first that answers the other.
+func TestMastersThatMissedARotationTogetherRecover(t *testing.T) {
+	w, mm1 := newTestCluster(t)
+	var away []config.Config
+	for _, name := range []string{"mm2", "mm3"} {
+		cfg, err := w.join(name, model.RoleMaster, w.token(mm1, model.RoleMaster))
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.Must(&command.SetNodeStatus{Node: cfg.ID, Status: model.NodeDown, At: time.Now()})
+		away = append(away, cfg)
+	}
+	w.Must(&command.RotateKey{Ring: model.RingCA, Step: command.StepBegin, At: time.Now()})
+	w.until("mm1 has a certificate of the new CA", func() bool {
+		_ = mm1.step(t.Context(), w.Store.Snapshot(), map[string]time.Time{}, time.Now())
+		return pki.DigestOf(mm1.Keys.CA()).String() == w.trust().CA.Next
+	})
+	w.reversed.Store(true)
+	mm2, mm3 := w.start(away[0], state.New()), w.start(away[1], state.New())
+	w.until("both can call mm1", func() bool { return mm2.hello(mm1.addr) == nil && mm3.hello(mm1.addr) == nil })
 }
 
 func TestOnlyMastersGetKeys(t *testing.T) {
