@@ -72,6 +72,9 @@ func (a Control) API(r *http.Request, need api.Need) error {
 		return denied("only operators may do this", given)
 	case need.Private && !given && !loopback(r):
 		return denied("output, variables and specs of apps may contain passwords", given)
+	case need.Private && !given && !need.Write && inDomain(r.Host):
+		return model.Errorf(model.CodeDenied, "requests from other web sites are refused").Because("%s is not this node's own address", r.Host).
+			Try("use a token, or this node's IP address")
 	case need.Private && given && !policy.Read && !deploys(policy, need.Deploy):
 		return denied("output, variables and specs of apps need the right to read, or to deploy to their environment", given)
 	case !need.Write:
@@ -119,6 +122,11 @@ func numericHost(hostport string) bool {
 	}
 	return host == "localhost" || net.ParseIP(host) != nil
 }
+
+// inDomain reports whether a Host header is a name that another site may have
+// bound to our address. sameSite does not see when its page only reads: by plain
+// HTTP, browsers send neither Origin nor Sec-Fetch-Site then.
+func inDomain(hostport string) bool { return strings.Contains(hostport, ".") && !numericHost(hostport) }
 
 func denied(why string, given bool) error {
 	e := model.Errorf(model.CodeDenied, "Permission denied").Because("%s", why)

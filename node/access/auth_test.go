@@ -151,6 +151,22 @@ func TestReboundNameMayNotWriteNorReadPrivateData(t *testing.T) {
 	}
 }
 
+// When a page reads from its own origin by plain HTTP, browsers send neither Origin nor Sec-Fetch-Site.
+func TestReboundNameMayNotReadPrivateDataByPlainHTTP(t *testing.T) {
+	a, secret := tokens(t, policies)
+	for host, ok := range map[string]bool{"evil.example": false, "evil.example:8080": false, "localhost:8080": true, "mm1:8080": true, "127.0.0.1:8080": true, "[::1]:8080": true} {
+		r := request("127.0.0.1:5555", nil)
+		r.Method, r.Host = http.MethodGet, host
+		if err := a.API(r, api.Need{Private: true}); (err == nil) != ok {
+			t.Errorf("%s: %v", host, err)
+		}
+		r.Header = bearer(secret["reader"])
+		if err := a.API(r, api.Need{Private: true}); err != nil {
+			t.Errorf("%s, with a token: %v", host, err)
+		}
+	}
+}
+
 func TestRegistryAccess(t *testing.T) {
 	a, secret := tokens(t, policies)
 	cases := []struct {
