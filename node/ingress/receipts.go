@@ -146,6 +146,7 @@ func since(c, before lb.Count) lb.Count {
 	c.Requests -= before.Requests
 	c.Failed -= min(c.Failed, before.Failed)
 	c.Errors -= min(c.Errors, before.Errors)
+	c.Canceled -= min(c.Canceled, before.Canceled)
 	buckets := map[int]uint64{}
 	for i, n := range c.Latency.Buckets {
 		buckets[i] = n - min(n, before.Latency.Buckets[i])

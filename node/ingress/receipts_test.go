@@ -49,3 +49,11 @@ func TestReceiptCountsErrorsOfTheRelease(t *testing.T) {
 		t.Errorf("%d requests, %d failed", got.Requests, got.Failed)
 	}
 }
+
+// The requests of the previous release are the measure for the new one.
+func TestVisitorsWhoLeftBeforeADeploymentDoNotCountInIt(t *testing.T) {
+	before, now := lb.Count{Requests: 100000, Canceled: 950}, lb.Count{Requests: 101000, Canceled: 960, Errors: 5}
+	if got := served(since(now, before)); got.Requests != 990 || got.Failed != 5 {
+		t.Errorf("%d of %d have failed, want 5 of 990", got.Failed, got.Requests)
+	}
+}
