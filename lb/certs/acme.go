@@ -59,19 +59,20 @@ type Account struct {
 // issuer is an ACME CA with the client for the cluster's account there.
 type issuer struct {
 	model.Issuer
-	acme *acme.Client
+	account *Account // an issuer that is added again has another
+	acme    *acme.Client
 }
 
 // issuer returns the client for a CA. The first time it registers the account.
 func (o *Orders) issuer(ctx context.Context, i model.Issuer) (*issuer, error) {
 	o.accounts.Lock()
 	defer o.accounts.Unlock()
-	if known := o.issuers[i.Name]; known != nil && reflect.DeepEqual(known.Issuer, i) {
-		return known, nil
-	}
 	a, err := o.account(i.Name)
 	if err != nil {
 		return nil, err
+	}
+	if known := o.issuers[i.Name]; known != nil && reflect.DeepEqual(known.Issuer, i) && reflect.DeepEqual(known.account, a) {
+		return known, nil
 	}
 	if a == nil {
 		a = &Account{}
@@ -86,7 +87,7 @@ func (o *Orders) issuer(ctx context.Context, i model.Issuer) (*issuer, error) {
 	if err != nil {
 		return nil, err
 	}
-	o.issuers[i.Name] = &issuer{Issuer: i, acme: client}
+	o.issuers[i.Name] = &issuer{Issuer: i, account: a, acme: client}
 	return o.issuers[i.Name], nil
 }
 

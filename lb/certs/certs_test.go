@@ -633,6 +633,28 @@ func TestIssuersAreTriedBeforeTheyAreStored(t *testing.T) {
 	}
 }
 
+// An operator replaces an account that the CA has closed by adding the issuer again.
+func TestLeaderUsesTheNewAccountOfAnIssuer(t *testing.T) {
+	w := newCluster(t)
+	ca := w.pebble(certstest.Options{})
+	o := &Orders{Store: w.Store, Proposer: w.Cluster, Seal: w.seal, Log: slog.New(slog.DiscardHandler), issuers: map[string]*issuer{}}
+	old, err := o.issuer(t.Context(), ca.Issuer)
+	if err == nil {
+		err = old.acme.DeactivateReg(t.Context())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.Must(&command.DeleteIssuer{Name: ca.Issuer.Name})
+	if err := o.PutIssuer(t.Context(), w.Cluster, ca.Issuer, nil); err != nil {
+		t.Fatal(err)
+	}
+	put(w.Cluster, "shop.example.com", model.CertCluster)
+	if _, _, err := o.orderFrom(t.Context(), ca.Issuer, "shop.example.com", 0); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestAddedCertificateIsServed(t *testing.T) {
 	w := newCluster(t)
 	ca := w.pebble(certstest.Options{})
