@@ -420,6 +420,32 @@ func TestOrderIsNotRepeatedBeforeItsFailureIsRecorded(t *testing.T) {
 	}
 }
 
+// limits is a CA that takes no new accounts for three hours.
+type limits struct{}
+
+func (limits) RoundTrip(r *http.Request) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	w.Header().Set("Replay-Nonce", "nonce")
+	if r.Method == http.MethodPost {
+		w.Header().Set("Retry-After", "10800")
+		http.Error(w, `{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many registrations"}`, http.StatusTooManyRequests)
+	} else {
+		_, _ = io.WriteString(w, `{"newAccount":"https://acme.example.com/account","newOrder":"https://acme.example.com/order"}`)
+	}
+	return w.Result(), nil
+}
+
+func TestOrderWaitsAsLongAsTheCALimitsAccounts(t *testing.T) {
+	w := newCluster(t)
+	put(w.Cluster, "shop.example.com", model.CertCluster)
+	o := &Orders{Store: w.Store, Proposer: w.Cluster, Seal: w.seal, Log: slog.New(slog.DiscardHandler), transport: limits{}, issuers: map[string]*issuer{}}
+	began := time.Now()
+	o.order(t.Context(), w.row("shop.example.com"), []model.Issuer{{Name: "ca", Directory: "https://acme.example.com/"}})
+	if order := w.row("shop.example.com").Order; order.Next.Before(began.Add(3 * time.Hour)) {
+		t.Errorf("after %q the next attempt is in %s", order.Cause, order.Next.Sub(began))
+	}
+}
+
 type refuse struct{ t *testing.T }
 
 func (r refuse) RoundTrip(req *http.Request) (*http.Response, error) {

@@ -6,6 +6,7 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -320,7 +321,8 @@ func (o *Orders) order(ctx context.Context, old *model.Certificate, issuers []mo
 		if ctx.Err() != nil {
 			return // the next leader orders it
 		}
-		if limit, limited := acme.RateLimit(err); limited {
+		if problem := (*acme.Error)(nil); errors.As(err, &problem) { // RateLimit does not unwrap
+			limit, _ := acme.RateLimit(problem)
 			wait = max(wait, limit)
 		}
 		causes = append(causes, i.Name+": "+explain(err))
