@@ -199,11 +199,10 @@ func (a *Agent) resume(ctx context.Context) error {
 		return err
 	}
 	for _, cp := range saved {
-		if cp.Status.State.Terminal() {
-			a.report.add(cp.Status)
-			continue
+		a.report.add(cp.Status) // the previous agent may not have reached the cluster with it
+		if !cp.Status.State.Terminal() {
+			a.spawn(ctx, cp.Task, cp.Spec, &cp)
 		}
-		a.spawn(ctx, cp.Task, cp.Spec, &cp)
 	}
 	return nil
 }

@@ -83,3 +83,21 @@ func TestRepeatedStartLeavesTheFilesOfARunningContainer(t *testing.T) {
 		t.Errorf("it is %s: %v", st.State, err)
 	}
 }
+
+// A task without checks has no later status that would replace the lost report.
+func TestStatusThatWasSavedIsReportedByTheNextAgent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t)
+		b.engine.PullDelay(time.Second)
+		b.start()
+		b.app(model.AppSpec{Image: "web:1"})
+		b.place("web.1")
+		b.state("web.1", model.TaskStarting)
+		b.log.down.Store(true)
+		time.Sleep(2 * time.Second)
+		b.stop()
+		b.log.down.Store(false)
+		b.start()
+		b.until("ready", func() bool { return b.task("web.1").Ready(false) })
+	})
+}
