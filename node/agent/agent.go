@@ -217,6 +217,8 @@ func (a *Agent) reconcile(ctx context.Context, snap *state.Snapshot) {
 		switch {
 		case w != nil && (t.Stop || t.Status.State.Terminal()):
 			w.stop(stopReason(t))
+		case w != nil && t.Status.State == model.TaskKilling: // the previous agent may have begun that by itself, see worker.fail
+			w.stop(t.Status.Message)
 		case w == nil && a.synced && t.Live() && !a.report.hasEnded(t.ID):
 			if spec := specOf(snap, t, a.cfg.Registry); spec != nil && !a.volumeInUse(t, spec) {
 				a.spawn(ctx, *t, *spec, nil)

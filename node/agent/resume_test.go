@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -100,4 +102,26 @@ func TestStatusThatWasSavedIsReportedByTheNextAgent(t *testing.T) {
 		b.start()
 		b.until("ready", func() bool { return b.task("web.1").Ready(false) })
 	})
+}
+
+// The cluster does not stop such a task, and neither uses nor replaces it while it is being killed.
+func TestNextAgentEndsATaskThatHasFailedItsChecks(t *testing.T) {
+	var ok atomic.Bool
+	ok.Store(true)
+	b := newBench(t)
+	b.engine.Program("127.0.0.1:5000/web:1", func(ctx context.Context, _ *fake.Proc) int { <-ctx.Done(); return 137 }) // ignores the stop signal
+	b.start()
+	b.app(model.AppSpec{Image: "web:1", KillGrace: model.Duration(time.Second), Ports: []model.Port{{ContainerPort: 80}}, Checks: []model.Check{{
+		Type: "http", Path: "/", Failures: 1, Interval: model.Duration(10 * time.Millisecond)}}})
+	b.place("web.1", checked(t, &ok))
+	b.until("healthy", func() bool { return b.task("web.1").Ready(true) })
+	ok.Store(false)
+	b.state("web.1", model.TaskKilling)
+	b.stop()
+	ok.Store(true)
+	b.start()
+	b.until("ended", func() bool { return !b.task("web.1").Live() })
+	if why := b.task("web.1").Status.Message; !strings.Contains(why, "health check failed") {
+		t.Errorf("it says %q", why)
+	}
 }
