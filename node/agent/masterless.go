@@ -81,6 +81,7 @@ func (w *worker) restartLocally(ctx context.Context, r *restarts) bool {
 			return false
 		case fresh && w.a.sync(ctx): // fresh may be some seconds old, and the masters gone since
 			return false
+		case w.status.State == model.TaskKilling: // by the previous agent; the state may not show that yet
 		case lost && w.a.cfg.Now().Sub(r.last) >= r.pause:
 			if w.startAgain(ctx, eng, r) {
 				return true

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/raft/command"
 	"appliance/raft/model"
+	"appliance/raft/state"
 	"appliance/sched/runtime"
 )
 
@@ -106,4 +108,27 @@ func TestStoppedTaskIsNotStartedAgain(t *testing.T) {
 	time.Sleep(contactPoll)
 	b.do(&command.StopTasks{Tasks: []string{"web.1"}, Why: "scaled down"})
 	b.state("web.1", model.TaskKilled)
+}
+
+// A master starts without a state, so only the checkpoint says that the task is to stop.
+func TestTaskThatThePreviousAgentStoppedIsNotStartedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t)
+		b.start()
+		b.app(model.AppSpec{Image: "web:1"})
+		b.place("web.1", 31000)
+		b.state("web.1", model.TaskRunning)
+		b.do(&command.StopTasks{Tasks: []string{"web.1"}, Why: "scaled down"})
+		b.state("web.1", model.TaskKilling)
+		b.stop()
+		b.engine.Exit(containerID("web.1"), 143)
+		b.log = &log{store: state.New()}
+		b.log.down.Store(true)
+		b.fresh.Store(false)
+		b.start()
+		time.Sleep(2 * mastersLostAfter)
+		if b.running("web.1") {
+			t.Error("it runs again")
+		}
+	})
 }
