@@ -140,6 +140,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	if err := a.resume(ctx); err != nil {
 		return err
 	}
+	var swept bool
+	var tried time.Time
 	for {
 		a.contact.lost() // records contact; at least every second
 		snap := a.cfg.Store.Snapshot()
@@ -148,7 +150,9 @@ func (a *Agent) Run(ctx context.Context) error {
 			a.synced = true
 			snap = a.cfg.Store.Snapshot()
 			a.reconcile(ctx, snap)
-			a.removeUnknown(ctx, snap)
+		}
+		if a.synced && !swept && time.Since(tried) >= sweepPause {
+			swept, tried = a.removeUnknown(ctx, snap), time.Now()
 		}
 		if err := a.await(ctx, snap); err != nil {
 			return nil // ctx has ended
@@ -323,13 +327,17 @@ func localVolumes(snap *state.Snapshot, spec *model.AppSpec) map[string]string {
 	return ids
 }
 
+// sweepPause is the time between two attempts to remove what ended tasks have left.
+const sweepPause = time.Minute
+
 // removeUnknown removes containers and files of tasks without a worker: left by
-// a crash, or by tasks that were replaced while this node was down.
-func (a *Agent) removeUnknown(ctx context.Context, snap *state.Snapshot) {
+// a crash, or by tasks that were replaced while this node was down. It returns
+// false if it has to be repeated.
+func (a *Agent) removeUnknown(ctx context.Context, snap *state.Snapshot) bool {
 	list, err := a.cfg.Runtime.List(ctx, map[string]string{labelNode: a.cfg.Node})
 	if err != nil {
-		a.cfg.Log.Warn("cannot list containers", "err", err)
-		return
+		a.cfg.Log.Warn("cannot list containers; retrying", "err", err)
+		return false
 	}
 	for _, c := range list {
 		id := c.Labels[labelTask]
@@ -338,11 +346,17 @@ func (a *Agent) removeUnknown(ctx context.Context, snap *state.Snapshot) {
 		}
 		a.cfg.Log.Info("remove container of an unknown task", "task", id, "container", c.ID)
 		if err := a.cfg.Runtime.Remove(ctx, c.ID); err != nil {
-			a.cfg.Log.Warn("cannot remove container", "container", c.ID, "err", err)
+			a.cfg.Log.Warn("cannot remove container; retrying", "container", c.ID, "err", err)
+			a.wg.Go(func() { // attempts may take long, and other tasks shall not wait
+				for err != nil && sleep.For(ctx, sweepPause) == nil {
+					err = a.cfg.Runtime.Remove(ctx, c.ID)
+				}
+			})
 		}
 	}
 	a.pruneDirs(snap)
 	a.removeUnknownSecrets()
+	return true
 }
 
 // keepDirs is how many directories of ended tasks are kept for `appliance

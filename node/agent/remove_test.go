@@ -113,3 +113,26 @@ func TestTaskWithAVolumeEndsOnlyWithItsContainer(t *testing.T) {
 		})
 	}
 }
+
+// Its task has ended, so no worker of the next agent removes it.
+func TestContainerThatWasLeftIsRemovedWhenTheEngineIsBack(t *testing.T) {
+	for _, failing := range []string{"List", "Remove"} {
+		t.Run(failing, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := withoutEngine(t)
+				time.Sleep(5 * time.Minute)
+				b.state("web.1", model.TaskLost)
+				b.stop()
+				b.engineFails(nil)
+				b.engine.Fail(failing, runtime.ErrUnavailable)
+				b.start()
+				time.Sleep(5 * time.Minute)
+				b.engine.Fail(failing, nil)
+				time.Sleep(2 * time.Minute)
+				if b.running("web.1") {
+					t.Error("it still runs")
+				}
+			})
+		})
+	}
+}
