@@ -151,8 +151,10 @@ func (a *Agent) Run(ctx context.Context) error {
 			snap = a.cfg.Store.Snapshot()
 			a.reconcile(ctx, snap)
 		}
-		if a.synced && !swept && time.Since(tried) >= sweepPause {
-			swept, tried = a.removeUnknown(ctx, snap), time.Now()
+		if a.synced && time.Since(tried) >= sweepPause {
+			swept = swept || a.removeUnknown(ctx)
+			a.pruneDirs(snap)
+			tried = time.Now()
 		}
 		if err := a.await(ctx, snap); err != nil {
 			return nil // ctx has ended
@@ -330,10 +332,10 @@ func localVolumes(snap *state.Snapshot, spec *model.AppSpec) map[string]string {
 // sweepPause is the time between two attempts to remove what ended tasks have left.
 const sweepPause = time.Minute
 
-// removeUnknown removes containers and files of tasks without a worker: left by
+// removeUnknown removes containers and secrets of tasks without a worker: left by
 // a crash, or by tasks that were replaced while this node was down. It returns
 // false if it has to be repeated.
-func (a *Agent) removeUnknown(ctx context.Context, snap *state.Snapshot) bool {
+func (a *Agent) removeUnknown(ctx context.Context) bool {
 	list, err := a.cfg.Runtime.List(ctx, map[string]string{labelNode: a.cfg.Node})
 	if err != nil {
 		a.cfg.Log.Warn("cannot list containers; retrying", "err", err)
@@ -354,7 +356,6 @@ func (a *Agent) removeUnknown(ctx context.Context, snap *state.Snapshot) bool {
 			})
 		}
 	}
-	a.pruneDirs(snap)
 	a.removeUnknownSecrets()
 	return true
 }

@@ -125,3 +125,20 @@ func TestNextAgentEndsATaskThatHasFailedItsChecks(t *testing.T) {
 		t.Errorf("it says %q", why)
 	}
 }
+
+// An app that keeps failing leaves a directory with each attempt, and a node may run for months.
+func TestDirectoriesOfEndedTasksAreRemovedWithoutARestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := oneTask(t, 0)
+		for i := range keepDirs + 2 {
+			if err := os.MkdirAll(LogDir(b.dir, fmt.Sprint("old.", i)), 0o700); err != nil {
+				t.Fatal(err)
+			}
+		}
+		b.engine.Exit(containerID("web.1"), 1)
+		time.Sleep(2 * time.Minute)
+		if left, err := os.ReadDir(filepath.Join(b.dir, "tasks")); len(left) != keepDirs+1 { // the state still has web.1
+			t.Errorf("%d directories: %v", len(left), err)
+		}
+	})
+}
