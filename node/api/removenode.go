@@ -20,12 +20,21 @@ const RiskLoseLocalData = "lose-local-data"
 // RiskLoseVolumes is RiskLoseLocalData for a node that leaves with the only complete copy of a volume or an image.
 const RiskLoseVolumes = command.RiskLoseVolumes
 
+// agentSyncTime limits the wait of an agent that leaves for the newest state.
+const agentSyncTime = 5 * time.Second
+
 // mayLeave refuses if the cluster would lose its majority, or continue without the data of an image or a volume. It
 // returns the state by which it has decided. A refusal names all that is at stake, since one word overrules all of it.
 func (s *Server) mayLeave(ctx context.Context) (*state.Snapshot, error) {
 	self := s.Cluster.Self()
+	master := s.Pass == nil
+	if !master { // it may leave without masters, by the state that it has
+		wait, cancel := context.WithTimeout(ctx, agentSyncTime)
+		_ = s.Cluster.Sync(wait)
+		cancel()
+	}
 	outdated := sync.OnceValue(func() error { return s.Cluster.Sync(ctx) })
-	if master := s.Pass == nil; master && outdated() != nil && !slices.Equal(s.Cluster.Votes(), []string{self}) { // after a start, the state is empty until then
+	if master && outdated() != nil && !slices.Equal(s.Cluster.Votes(), []string{self}) { // after a start, the state is empty until then
 		why := outdated().Error()
 		if e, ok := errors.AsType[*model.Error](outdated()); ok {
 			why = e.Why // its advice is for other commands

@@ -300,3 +300,39 @@ func TestMastersAreAskedBeforeOneIsGivenUp(t *testing.T) {
 		}
 	}
 }
+
+// The state of an agent may lag, above all after its start.
+func TestAgentDoesNotLeaveWithALocalVolumeThatItHasNotSeenYet(t *testing.T) {
+	for _, body := range []string{`{"drain": true}`, `{}`} {
+		h := newFixture(t)
+		h.server.Cluster, h.server.Pass = onAgent{cluster{h}}, func(http.ResponseWriter, *http.Request) error { return nil }
+		h.late = []command.Command{&command.PutVolume{Volume: model.Volume{Name: "db", Local: true, Primary: "id-ms1", InSync: []string{"id-ms1"}}}}
+		var answer api.Failure
+		if h.call(t, "POST", "/leave", body, &answer); answer.Error == nil || !strings.Contains(answer.Error.Fix, "volumes rm db") {
+			t.Errorf("%s: %v", body, answer.Error)
+		}
+	}
+}
+
+// onAgent is the node ms1.
+type onAgent struct{ cluster }
+
+func (onAgent) Self() string { return "id-ms1" }
+
+// lagging never gets the newest state.
+type lagging struct{ onAgent }
+
+func (lagging) Sync(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
+
+// After a recovery, agents leave a cluster whose masters are gone.
+func TestAgentLeavesWithoutTheNewestState(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newFixture(t)
+		h.server.Cluster, h.server.Pass = lagging{onAgent{cluster{h}}}, func(http.ResponseWriter, *http.Request) error { return nil }
+		began := time.Now()
+		var answer api.Failure
+		if h.call(t, "POST", "/leave", `{}`, &answer); answer.Error != nil || time.Since(began) > 10*time.Second {
+			t.Errorf("after %v: %v", time.Since(began), answer.Error)
+		}
+	})
+}
