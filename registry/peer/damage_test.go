@@ -77,3 +77,25 @@ func TestScrubReplacesAnUnreadableCopy(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// The master that leaves deletes its copy, which may be the last good one.
+func TestDamagedCopyIsNoSpare(t *testing.T) {
+	for name, size := range map[string]int{"overwritten": 1000, "truncated": 10, "emptied": 0} {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 3)
+			body, d := random(1000)
+			c.masters[0].store.Put(d, bytes.NewReader(body))
+			s := c.masters[0].service
+			s.Wanted = wants(d)
+			os.WriteFile(c.masters[1].path(d), make([]byte, size), 0o600)
+			if s.CheckSpare(t.Context()) == nil {
+				t.Error("a damaged copy counts")
+			}
+			os.WriteFile(c.masters[1].path(d), make([]byte, size), 0o600)
+			c.masters[2].store.Put(d, bytes.NewReader(body))
+			if err := s.CheckSpare(t.Context()); err != nil {
+				t.Error("with a good copy, too:", err)
+			}
+		})
+	}
+}

@@ -135,7 +135,14 @@ func (s *Service) checkOthers(ctx context.Context, here bool) error {
 				return err
 			}
 			defer q.stop()
-			if _, err = q.next(searching, false); errors.Is(err, blob.ErrUnknown) {
+			from, err := q.next(searching, false)
+			for err == nil && s.verifyAt(searching, from.Master, d, from.size) != nil {
+				from, err = q.next(searching, false)
+			}
+			if err != nil && ctx.Err() != nil { // they remember what they have verified, so the next call gets further
+				return fmt.Errorf("they have not verified their copies yet: %w", ctx.Err())
+			}
+			if errors.Is(err, blob.ErrUnknown) {
 				return fmt.Errorf("no other master that answers has %s", d)
 			}
 			return err

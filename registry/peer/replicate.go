@@ -92,7 +92,7 @@ func (s *Service) replicateTo(m Master, d ref.Digest) (int64, error) {
 	}
 	size, err := s.statAt(s.ctx, m, d)
 	if err == nil {
-		err = s.verifyAt(m, d, size)
+		err = s.verifyAt(s.ctx, m, d, size)
 	}
 	if !errors.Is(err, blob.ErrUnknown) {
 		return size, err
@@ -105,8 +105,8 @@ func (s *Service) replicateTo(m Master, d ref.Digest) (int64, error) {
 
 // verifyAt asks a master for the last byte of its copy, which makes it verify
 // that. blob.ErrUnknown: it was corrupt.
-func (s *Service) verifyAt(m Master, d ref.Digest, size int64) error {
-	body, err := s.fetch(s.ctx, m, d, max(size-1, 0))
+func (s *Service) verifyAt(ctx context.Context, m Master, d ref.Digest, size int64) error {
+	body, err := s.fetch(ctx, m, d, max(size-1, 0))
 	if err != nil {
 		return err
 	}
