@@ -186,8 +186,8 @@ func (a *app) snapshotRestoreCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "restore FILE", Short: "Replace the state of the whole cluster with a snapshot", Args: cobra.ExactArgs(1),
 		Long: `Replace the state of the whole cluster with a snapshot of it, on all nodes or none.
 All changes since the snapshot are lost: tasks that it does not contain are stopped,
-and missing ones are started. Nodes, join tokens, the locations of volumes, events
-and the audit log are kept.
+and missing ones are started. Nodes, join and API tokens, the locations of volumes,
+events and the audit log are kept.
 
 If all masters of a cluster are lost, create a new cluster (appliance init) and
 restore the newest snapshot there with --accept-risk=other-cluster, before you

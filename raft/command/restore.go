@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"appliance/raft/archive"
@@ -64,7 +65,7 @@ func clearStaged(tx *state.Tx, index uint64) {
 // Commit is false. Every node verifies the file and replaces the state at the
 // same entry, so that no election, crash or restart can make replicas differ.
 //
-// Rows about the present machines are not replaced: nodes, join tokens, leases
+// Rows about the present machines and users are not replaced: nodes, tokens, leases
 // and the placement of volumes, whose epochs must never go back, events and the
 // audit log. A volume that was deleted is not restored. Live tasks
 // that the file has stay. All others are removed: agents stop those that run,
@@ -128,7 +129,11 @@ func (c *EndRestore) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 		out.Header = head
 		return out, nil
 	}
-	tx.Replace(index, snap, kept...)
+	keep := kept
+	if ClusterLevel(&tx.Snapshot) >= levelTokensStay {
+		keep = append(slices.Clone(kept), state.APITokens.Name)
+	}
+	tx.Replace(index, snap, keep...)
 	restoreCluster(tx, index, snap)
 	restoreTasks(tx, index, snap)
 	setClusterIPs(tx, index)
@@ -137,6 +142,9 @@ func (c *EndRestore) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	record(tx, index, c.At, "cluster", head.Name, fmt.Sprintf("state was replaced by the snapshot of %s", head.Time.UTC().Format(time.RFC3339)), nil)
 	return Restored{Header: head, Volumes: removed}, nil
 }
+
+// levelTokensStay is the protocol level from which on a restore brings back no API token that was revoked, and ends no newer one.
+const levelTokensStay = 12
 
 // levelRemovedStaysAway is the protocol level from which on a restore does not bring back the row of a volume whose data was deleted.
 const levelRemovedStaysAway = 8

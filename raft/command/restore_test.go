@@ -58,6 +58,23 @@ func TestRestoreKeepsWhatIsKnownOfBackups(t *testing.T) {
 	}
 }
 
+// The reason for a restore is often what somebody has done with a token that is revoked now.
+func TestRestoreKeepsAPITokens(t *testing.T) {
+	for level, want := range map[int]string{levelTokensStay - 1: "revoked", levelTokensStay: "new"} {
+		store, do := founded(t)
+		do(&RaiseLevel{Level: level, Nodes: []NodeLevel{{Node: "n1", Level: level}}, At: noon})
+		do(&PutAPIToken{Token: model.APIToken{ID: "revoked"}})
+		file := save(t, store)
+		do(&DeleteAPIToken{ID: "revoked", At: noon})
+		do(&PutAPIToken{Token: model.APIToken{ID: "new"}})
+		stage(do, "r1", file, 1000)
+		res := do(&EndRestore{ID: "r1", Commit: true, At: noon})
+		if tokens := collect(state.APITokens.All(store.Snapshot())); res.Err != nil || len(tokens) != 1 || tokens[0].ID != want {
+			t.Errorf("level %d: %+v, %v", level, tokens, res.Err)
+		}
+	}
+}
+
 func TestRestoreReplacesTheState(t *testing.T) {
 	store, do := founded(t)
 	file := save(t, store)
