@@ -23,7 +23,7 @@ func TestFieldsKeepTheirLevel(t *testing.T) {
 	for field, tag := range now {
 		level, listed := known[field]
 		typ, _, _ := strings.Cut(field, ".")
-		old := since[typ] != "" && since[typ] < fmt.Sprint(Speaks)
+		old := since[typ] != "" && earlier(since[typ], fmt.Sprint(Speaks))
 		switch {
 		case tag == "always":
 			t.Errorf("%s is written even if it is not set, and older binaries stop at it: give it omitempty or omitzero", field)
@@ -69,6 +69,9 @@ func TestKindsKeepTheirLevel(t *testing.T) {
 	}
 }
 
+// earlier compares two levels as numbers.
+func earlier(a, b string) bool { return len(a) < len(b) || len(a) == len(b) && a < b }
+
 // fieldsFile has the level and the name of every field that a release may have written.
 const fieldsFile = "testdata/fields.txt"
 
@@ -84,7 +87,7 @@ func knownFields(t *testing.T) (known, since map[string]string) {
 		level, field, _ := strings.Cut(strings.TrimSpace(line), " ")
 		known[field] = level
 		typ, _, _ := strings.Cut(field, ".")
-		if since[typ] == "" || level < since[typ] {
+		if since[typ] == "" || earlier(level, since[typ]) {
 			since[typ] = level
 		}
 	}
