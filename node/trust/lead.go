@@ -161,7 +161,11 @@ func (k *Keeper) reseal(ctx context.Context, snap *state.Snapshot, to string) (m
 		if err == nil {
 			var wrapped []byte
 			if wrapped, err = old.Rewrap(rand.Reader, next, s.ID(), s.Version, s.Wrapped); err == nil {
-				c.Secrets = append(c.Secrets, command.ResealedValue{ID: s.ID(), Version: s.Version, Wrapped: wrapped})
+				value := command.ResealedValue{ID: s.ID(), Version: s.Version, Wrapped: wrapped}
+				if command.ClusterLevel(snap) >= command.LevelResealIndex {
+					value.Index = s.ModifyIndex
+				}
+				c.Secrets = append(c.Secrets, value)
 			}
 		}
 		if err != nil {

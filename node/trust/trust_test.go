@@ -575,6 +575,31 @@ func TestSecretsOfASnapshotFromBeforeARotationAreReadable(t *testing.T) {
 	}
 }
 
+// A secret that is removed and made again has the version of the one that the leader has read.
+func TestSecretThatIsMadeAgainDuringARotationStaysReadable(t *testing.T) {
+	w, mm1 := newTestCluster(t)
+	w.Raise()
+	put := func(value string) *state.Snapshot {
+		if _, err := mm1.Secrets.PutSecret(t.Context(), w.Cluster, "test", "db", []byte(value)); err != nil {
+			t.Fatal(err)
+		}
+		return w.Store.Snapshot()
+	}
+	read := put("first")
+	next, err := mm1.makeKey(model.RingSeal, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.Must(&command.DeleteSecret{Env: "test", Name: "db"})
+	for _, by := range []*state.Snapshot{read, put("second")} {
+		_, failed := mm1.reseal(t.Context(), by, next.ID)
+		stored := state.Secrets.Get(w.Store.Snapshot(), "test/db")
+		if got, err := mm1.Secrets.Open(stored); failed != nil || string(got) != "second" || (stored.Key == next.ID) == (by == read) {
+			t.Fatalf("%q with key %s: %v, %v", got, stored.Key, failed, err)
+		}
+	}
+}
+
 // A master that restores a backup can be killed before it has encrypted the secrets again, and it may never lead.
 func TestKeyOfSecretsThatOneMasterHasReachesTheLeader(t *testing.T) {
 	w, mm1 := newTestCluster(t)

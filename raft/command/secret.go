@@ -92,7 +92,7 @@ func secretsExist(s *state.Snapshot, env string, spec *model.AppSpec) *model.Err
 }
 
 // Reseal replaces the keys of secrets by the same ones, wrapped with another seal
-// key. Values and versions do not change; a secret that has a newer version is
+// key. Values and versions do not change; a secret that has changed since is
 // skipped.
 type Reseal struct {
 	Key     string          `json:"key"` // id of the seal key
@@ -104,12 +104,17 @@ type ResealedValue struct {
 	ID      string `json:"id"`
 	Version uint64 `json:"version"`
 	Wrapped []byte `json:"wrapped"`
+	// Index, if given, is the ModifyIndex of the secret. One that was removed and made again has the same version.
+	Index uint64 `json:"index,omitempty" level:"12"`
 }
+
+// LevelResealIndex is the protocol level of ResealedValue.Index.
+const LevelResealIndex = 12
 
 func (c *Reseal) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	for _, r := range c.Secrets {
 		old := state.Secrets.Get(&tx.Snapshot, r.ID)
-		if old == nil || old.Version != r.Version {
+		if old == nil || old.Version != r.Version || r.Index != 0 && old.ModifyIndex != r.Index {
 			continue
 		}
 		next := *old
