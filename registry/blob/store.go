@@ -4,7 +4,8 @@
 // after a crash of the process.
 //
 // Layout: blobs/<algorithm>/<hex> and uploads/<id>.{data,state}. The directory
-// is the only index; there is no cache that could be inconsistent with it.
+// is the only index; there is no cache that could be inconsistent with it. The
+// time of the empty file "scrubbed" says when all blobs were last verified.
 package blob
 
 import (
@@ -53,6 +54,8 @@ const (
 	// maxVerified limits the table of blobs already verified by this process
 	// (about 150 bytes each).
 	maxVerified = 1 << 16
+
+	scrubbedName = "scrubbed"
 )
 
 var buffers = sync.Pool{New: func() any { b := make([]byte, bufferSize); return &b }}
@@ -253,6 +256,24 @@ func (s *Store) verify(d ref.Digest) error {
 	}
 	s.markVerified(d, st)
 	return nil
+}
+
+// Scrubbed returns the time of the last SetScrubbed, or the zero time.
+func (s *Store) Scrubbed() time.Time {
+	st, err := os.Stat(filepath.Join(s.root, scrubbedName))
+	if err != nil {
+		return time.Time{}
+	}
+	return st.ModTime()
+}
+
+// SetScrubbed records when all blobs were verified. It does not sync: a loss costs one more scrub.
+func (s *Store) SetScrubbed(at time.Time) error {
+	path := filepath.Join(s.root, scrubbedName)
+	if err := os.WriteFile(path, nil, 0o600); err != nil {
+		return err
+	}
+	return os.Chtimes(path, at, at)
 }
 
 // removeSame removes the file unless a good copy has replaced it meanwhile.

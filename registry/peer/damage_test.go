@@ -2,12 +2,15 @@ package peer
 
 import (
 	"bytes"
+	"context"
 	"net/http"
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"appliance/registry/blob"
 	"appliance/registry/ref"
 )
 
@@ -98,4 +101,22 @@ func TestDamagedCopyIsNoSpare(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestScrubsAreDailyAcrossRestarts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, n := newCluster(t, 0), &node{dir: t.TempDir()}
+		_, d := random(1000)
+		for i, want := range []bool{true, false, true, false, true} {
+			c.restart(n, blob.Options{})
+			os.WriteFile(n.path(d), []byte("rot"), 0o600)
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Hour)
+			n.service.Run(ctx)
+			cancel()
+			if _, err := n.store.Stat(d); (err != nil) != want {
+				t.Errorf("start %d: scrubbed %v, want %v", i, err != nil, want)
+			}
+			time.Sleep(time.Duration(i%2) * 4 * time.Hour)
+		}
+	})
 }

@@ -4,12 +4,15 @@ import (
 	"context"
 	"time"
 
+	"appliance/raft/sleep"
 	"appliance/registry/ref"
 )
 
 const (
 	// scrubEvery is the interval of integrity checks; disk errors are rare.
 	scrubEvery = 24 * time.Hour
+	// scrubPoll is how often the node looks whether a scrub is due.
+	scrubPoll = 10 * time.Minute
 	// scrubRate is the read rate in bytes per second; it takes 2 % of a core.
 	scrubRate = 32 << 20
 )
@@ -26,17 +29,19 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
+// scrubLoop counts from the end of the last scrub, also of an earlier process. One that was interrupted begins again.
 func (s *Service) scrubLoop(ctx context.Context) {
-	timer := time.NewTimer(scrubEvery)
-	defer timer.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-timer.C:
+	for last := s.Store.Scrubbed(); sleep.For(ctx, scrubPoll) == nil; {
+		if time.Since(last).Abs() < scrubEvery { // the clock may have been wrong
+			continue
 		}
-		s.Scrub(ctx, scrubRate)
-		timer.Reset(scrubEvery)
+		if s.Scrub(ctx, scrubRate); ctx.Err() != nil {
+			return
+		}
+		last = time.Now()
+		if err := s.Store.SetScrubbed(last); err != nil {
+			s.Log.Warn("cannot record the time of the scrub", "error", err)
+		}
 	}
 }
 
