@@ -51,6 +51,11 @@ func (s *Service) fill(d ref.Digest) (*fill, error) {
 	return f, nil
 }
 
+// noHolder is the error of a fill for which no master has said that it has the blob.
+type noHolder struct{ error }
+
+func (e noHolder) Unwrap() error { return e.error }
+
 // run fetches the blob from one holder after the other, each from the current
 // offset.
 func (s *Service) run(f *fill, d ref.Digest) error {
@@ -63,7 +68,7 @@ func (s *Service) run(f *fill, d ref.Digest) error {
 	defer q.stop()
 	from, err := q.next(s.ctx, false)
 	if err != nil {
-		return err
+		return noHolder{err}
 	}
 	select {
 	case s.slots <- struct{}{}:

@@ -72,7 +72,7 @@ func (s *Service) repair(ctx context.Context, wanted Wanted) (fetched, missing i
 			switch _, failure := s.ensureLocal(d); {
 			case failure == nil:
 				fetched++
-			case again && !errors.Is(failure, blob.ErrNoSpace), errors.As(failure, new(nowhere)):
+			case again && errors.As(failure, new(noHolder)), errors.As(failure, new(nowhere)):
 				lost[d] = true
 			default:
 				err = failure

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"net/http"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -127,5 +128,31 @@ func TestBlobThatWasPushedAgainIsNotLost(t *testing.T) {
 	c.masters[1].store.Put(d, bytes.NewReader(body))
 	if _, _, err := s.repair(t.Context(), wants(d)()); s.Lost()[d] || !errors.Is(err, blob.ErrNoSpace) {
 		t.Error(s.Lost(), err)
+	}
+}
+
+// Otherwise nothing is reported, and the master with the only copy may be removed.
+func TestBlobWhoseTransferFailsIsNotLost(t *testing.T) {
+	c := newCluster(t, 2)
+	body, d := random(100)
+	c.masters[1].wrap = func(h http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodGet {
+				panic(http.ErrAbortHandler)
+			}
+			h.ServeHTTP(w, r)
+		})
+	}
+	s := c.masters[0].service
+	s.Wanted = wants(d)
+	if s.repair(t.Context(), s.Wanted()); !s.Lost()[d] {
+		t.Error("it is not lost at first")
+	}
+	c.masters[1].store.Put(d, bytes.NewReader(body))
+	if _, _, err := s.repair(t.Context(), s.Wanted()); s.Lost()[d] || err == nil {
+		t.Error(s.Lost(), err)
+	}
+	if c.masters[1].down(); s.CheckAvailable(t.Context()) == nil {
+		t.Error("the master with the only copy is not needed")
 	}
 }
