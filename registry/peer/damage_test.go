@@ -41,7 +41,11 @@ func TestDamagedCopyDoesNotConfirmAPush(t *testing.T) {
 	}
 }
 
-func TestTruncatedCopyDoesNotSpoilAPull(t *testing.T) {
+func TestTruncatedCopyDoesNotSpoilAPull(t *testing.T) { pullPastTruncatedCopy(t, 0) }
+
+func TestTruncatedCopyDoesNotSpoilAPullOnAFullDisk(t *testing.T) { pullPastTruncatedCopy(t, 1<<62) }
+
+func pullPastTruncatedCopy(t *testing.T, reserve int64) {
 	for name, size := range map[string]int{"truncated": 10, "emptied": 0} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, 2)
@@ -56,7 +60,8 @@ func TestTruncatedCopyDoesNotSpoilAPull(t *testing.T) {
 					h.ServeHTTP(w, r)
 				})
 			}
-			if resp, got := c.pull(c.agent(), d); !bytes.Equal(got, body) {
+			agent := c.start(blob.Options{Reserve: func(blob.Space) int64 { return reserve }})
+			if resp, got := c.pull(agent, d); !bytes.Equal(got, body) {
 				t.Errorf("%s with %d bytes", resp.Status, len(got))
 			}
 		})

@@ -2,6 +2,7 @@ package peer
 
 import (
 	"context"
+	"fmt"
 	"io"
 
 	"appliance/registry/blob"
@@ -19,6 +20,11 @@ func (s *Service) passThrough(ctx context.Context, d ref.Digest) (blob.Content, 
 	from, err := q.next(ctx, false)
 	if err != nil {
 		return blob.Content{}, err
+	}
+	for s.verifyAt(ctx, from.Master, d, from.size) != nil { // until then the size may be that of a damaged copy
+		if from, err = q.next(ctx, false); err != nil {
+			return blob.Content{}, fmt.Errorf("%w: no master could send %s", blob.ErrUnavailable, d)
+		}
 	}
 	r := &remote{ctx: ctx, service: s, from: from, d: d}
 	return blob.Content{Info: blob.Info{Digest: d, Size: from.size}, ReadSeekCloser: r}, nil
