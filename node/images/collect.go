@@ -59,16 +59,34 @@ func (g *Collector) collect(ctx context.Context) error {
 		return err
 	}
 	// Images may be pushed or needed again during the sweep, and during each deletion. The log spares only those that a release names.
-	garbage := func() []gc.Name { return gc.Collect(imageUse(g.Index.Store.Snapshot(), time.Now())).Manifests }
-	for _, m := range garbage() {
-		if !slices.Contains(garbage(), m) {
-			continue
+	snap := g.Index.Store.Snapshot()
+	for todo := garbage(snap); len(todo) > 0; {
+		seen := snap.Version()
+		if snap = g.Index.Store.Snapshot(); mayKeepMore(snap, seen) {
+			still := map[gc.Name]bool{}
+			for _, m := range garbage(snap) {
+				still[m] = true
+			}
+			if todo = slices.DeleteFunc(todo, func(m gc.Name) bool { return !still[m] }); len(todo) == 0 {
+				break
+			}
 		}
+		m := todo[0]
+		todo = todo[1:]
 		if err := g.Index.propose(ctx, &command.DeleteManifest{Repo: m.Repository, Digest: string(m.Digest), At: time.Now().UTC()}); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func garbage(snap *state.Snapshot) []gc.Name { return gc.Collect(imageUse(snap, time.Now())).Manifests }
+
+// mayKeepMore reports whether a row that imageUse reads may have been written since a version. Removed manifests keep nothing.
+func mayKeepMore(snap *state.Snapshot, since state.Version) bool {
+	ids, known := snap.Since(since)
+	return !known || snap.Changed(since, state.Tags.Name, state.Releases.Name) ||
+		slices.ContainsFunc(ids[state.Manifests.Name], func(id string) bool { return state.Manifests.Get(snap, id) != nil })
 }
 
 // imageUse lists what the registry has and what is in use: the images of all

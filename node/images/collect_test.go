@@ -2,7 +2,9 @@ package images
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -103,5 +105,41 @@ func TestImagesThatAreNeededDuringACollectionAreKept(t *testing.T) {
 	}
 	if got, want := strings.Join(left, " "), "amd64 index pushed"; got != want {
 		t.Errorf("the registry has %q, want %q", got, want)
+	}
+}
+
+func TestCostOfADeletionDoesNotGrowWithTheRegistry(t *testing.T) {
+	allocated := func(manifests int) uint64 {
+		c := commandtest.New()
+		for i := range manifests {
+			c.Must(&command.PutManifest{Manifest: model.Manifest{Repo: "web", Digest: fmt.Sprint(i)}})
+		}
+		g := newCollector(t, Index{Store: c.Store, Proposer: c}, true)
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		if err := g.collect(t.Context()); err != nil || state.Manifests.Count(c.Store.Snapshot()) > 0 {
+			t.Fatal(err, state.Manifests.Count(c.Store.Snapshot()))
+		}
+		runtime.ReadMemStats(&after)
+		return (after.TotalAlloc - before.TotalAlloc) / uint64(manifests)
+	}
+	if few, many := allocated(200), allocated(2000); many > 3*few {
+		t.Errorf("a deletion allocates %d bytes among 200 manifests, and %d among 2,000", few, many)
+	}
+}
+
+func TestEachKindOfUseIsSeenDuringACollection(t *testing.T) {
+	old := model.Manifest{Repo: "db", Digest: "old"}
+	for name, use := range map[string]command.Command{
+		"release":      release("old"),
+		"tag":          &command.PutManifest{Manifest: old, Tags: []string{"v1"}},
+		"image's part": &command.PutManifest{Manifest: model.Manifest{Repo: "db", Digest: "index", Manifests: []string{"old"}, PushedAt: time.Now()}},
+	} {
+		c := commandtest.New()
+		c.Must(&command.PutManifest{Manifest: model.Manifest{Repo: "a", Digest: "first"}}, &command.PutManifest{Manifest: old})
+		err := newCollector(t, Index{Store: c.Store, Proposer: &afterFirst{c, []command.Command{use}}}, true).collect(t.Context())
+		if kept := state.Manifests.Get(c.Store.Snapshot(), old.Key()) != nil; err != nil || !kept {
+			t.Errorf("%s: kept %v, %v", name, kept, err)
+		}
 	}
 }
