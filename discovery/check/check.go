@@ -68,6 +68,15 @@ type running struct {
 	spec   string // specOf at the start
 	cancel context.CancelFunc
 	beat   chan struct{} // a heartbeat of a TTL check
+	index  uint64        // ModifyIndex of the row when reconcile last saw it
+}
+
+// renew restarts the TTL.
+func (run *running) renew() {
+	select {
+	case run.beat <- struct{}{}:
+	default: // one is waiting already
+	}
 }
 
 // New returns a Runner. Run starts it.
@@ -112,12 +121,16 @@ func (r *Runner) reconcile(ctx context.Context, snap *state.Snapshot, loops *syn
 		wanted[c.ID] = true
 		if old := r.running[c.ID]; old != nil {
 			if old.spec == spec {
+				if c.ModifyIndex != old.index && c.Status != "critical" { // registrations and restores set it without a heartbeat
+					old.renew()
+				}
+				old.index = c.ModifyIndex
 				continue
 			}
 			old.cancel()
 		}
 		inner, cancel := context.WithCancel(ctx)
-		run := &running{spec: spec, cancel: cancel, beat: make(chan struct{}, 1)}
+		run := &running{spec: spec, cancel: cancel, beat: make(chan struct{}, 1), index: c.ModifyIndex}
 		r.running[c.ID] = run
 		loops.Go(func() { r.loop(inner, *c, run) })
 	}
@@ -205,10 +218,7 @@ func (r *Runner) Update(ctx context.Context, id, status, output string) error {
 	}
 	r.mu.Lock()
 	if run := r.running[id]; run != nil {
-		select {
-		case run.beat <- struct{}{}:
-		default: // one is waiting already
-		}
+		run.renew()
 	}
 	r.mu.Unlock()
 	return r.report(ctx, id, status, output)

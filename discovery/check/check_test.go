@@ -125,6 +125,26 @@ func TestTTL(t *testing.T) {
 	})
 }
 
+// A process registers as passing when it starts, and may end before its first heartbeat.
+func TestTTLBeginsAgainWithARegistration(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := commandtest.New()
+		register(c, model.CheckDefinition{TTL: model.Duration(10 * time.Second)})
+		_, stop := start(t, c)
+		defer stop()
+		time.Sleep(15 * time.Second)
+		again := *row(c)
+		again.Status, again.Output = "passing", ""
+		c.Must(&command.RegisterService{Checks: []model.ExternalCheck{again}})
+		if time.Sleep(9 * time.Second); row(c).Status != "passing" {
+			t.Errorf("within the TTL: %s", row(c).Status)
+		}
+		if time.Sleep(2 * time.Second); row(c).Status != "critical" {
+			t.Errorf("after the TTL: %s", row(c).Status)
+		}
+	})
+}
+
 func TestTTLErrors(t *testing.T) {
 	c := commandtest.New()
 	register(c, model.CheckDefinition{HTTP: "http://x"})
