@@ -25,7 +25,7 @@ func newMemo() *memo { return &memo{entries: map[string]*lru.Element{}, order: l
 type entry struct {
 	key  string
 	memo *memo
-	size int // bytes of its answer; guarded by memo.mu
+	size int // bytes of its key and answer; guarded by memo.mu
 
 	mu      sync.Mutex
 	made    bool
@@ -66,7 +66,8 @@ func (m *memo) entry(key string) *entry {
 		m.order.MoveToFront(el)
 		return el.Value.(*entry)
 	}
-	e := &entry{key: key, memo: m}
+	e := &entry{key: key, memo: m, size: len(key)}
+	m.bytes += e.size
 	m.entries[key] = m.order.PushFront(e)
 	m.trim()
 	return e
@@ -77,6 +78,7 @@ func (m *memo) resize(e *entry, size int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if el := m.entries[e.key]; el != nil && el.Value == e { // otherwise it was evicted, and ends with its watchers
+		size += len(e.key)
 		m.bytes += size - e.size
 		e.size = size
 		m.trim()

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -127,4 +128,24 @@ func TestKeptAnswersAreLimited(t *testing.T) {
 	if got := read("/v1/kv/big/?recurse"); got < 3*len(value) {
 		t.Errorf("%d bytes of a large answer", got)
 	}
+}
+
+// Whoever may read chooses the queries, each up to the size of a request's head.
+func TestLongQueriesAreLimited(t *testing.T) {
+	s := serve(commandtest.New(), nil)
+	defer s.stop()
+	heap := func() int64 {
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&m)
+		return int64(m.HeapAlloc)
+	}
+	before, long := heap(), strings.Repeat("k", 60<<10)
+	for i := range 1500 {
+		s.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, fmt.Sprint("/v1/kv/", long, i), nil))
+	}
+	if kept := heap() - before; kept > 48<<20 {
+		t.Errorf("%d MiB are kept", kept>>20)
+	}
+	runtime.KeepAlive(s)
 }
