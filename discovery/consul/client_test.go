@@ -552,6 +552,22 @@ func TestSession(t *testing.T) {
 	}
 }
 
+// A session that is not bound to a check keeps its locks when that fails.
+func TestSessionHasChecksOfAllLists(t *testing.T) {
+	a := start(t, nil)
+	a.Must(&command.RegisterService{Checks: []model.ExternalCheck{{Node: "mm1", ID: "disk", Status: "passing"}}})
+	if _, _, err := a.client.Health().Node("mm1", nil); err != nil { // waits for the catalog
+		t.Fatal(err)
+	}
+	id, _, err := a.client.Session().Create(&api.SessionEntry{NodeChecks: []string{"serfHealth"}, Checks: []string{"serfHealth", "disk"}}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if e, _, err := a.client.Session().Info(id, nil); err != nil || !slices.Equal(e.NodeChecks, []string{"serfHealth", "disk"}) {
+		t.Errorf("info = %+v, %v", e, err)
+	}
+}
+
 func TestTxn(t *testing.T) {
 	a := start(t, nil)
 	txn := a.client.Txn()

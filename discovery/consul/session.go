@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 
 	"github.com/google/uuid"
@@ -98,6 +99,11 @@ func (s *Server) session(req sessionRequest) (model.Session, error) {
 	}
 	if req.NodeChecks != nil {
 		row.Checks = *req.NodeChecks
+		for _, id := range req.Checks {
+			if !slices.Contains(*req.NodeChecks, id) {
+				row.Checks = append(row.Checks, id)
+			}
+		}
 	} else if req.Checks != nil {
 		row.Checks = req.Checks
 	}
