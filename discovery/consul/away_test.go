@@ -5,13 +5,16 @@ import (
 	"errors"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"time"
 
 	"appliance/discovery"
 	"appliance/discovery/consul"
+	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
+	"appliance/raft/state"
 )
 
 // Without a leader, catalog reads are answered from the node's last state,
@@ -43,5 +46,46 @@ func TestWithoutALeader(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// behind is the log as seen by a node that applies an entry only when it hears from the leader.
+type behind struct {
+	*commandtest.Cluster
+	missed []command.Command
+}
+
+func (b *behind) ReadIndex(ctx context.Context) (uint64, error) {
+	b.Must(b.missed...)
+	b.missed = nil
+	return b.Cluster.ReadIndex(ctx)
+}
+
+func (b *behind) Propose(ctx context.Context, c command.Command) (command.Result, error) {
+	b.ReadIndex(ctx)
+	return b.Cluster.Propose(ctx, c)
+}
+
+// A registrar's previous request may have gone to another node.
+func TestCatalogWriteOnANodeThatIsBehind(t *testing.T) {
+	add := &command.RegisterService{Service: &model.ExternalService{Node: "db1", ID: "pg", Name: "pg"}}
+	remove := &command.DeregisterService{Node: "db1", ID: "pg"}
+	for path, tt := range map[string]struct {
+		applied, missed command.Command
+		body            string
+		registered      bool
+	}{
+		"register":   {add, remove, `{"Node": "db1", "SkipNodeUpdate": true, "Service": {"Service": "pg"}}`, true},
+		"deregister": {&command.KVTxn{}, add, `{"Node": "db1", "ServiceID": "pg"}`, false},
+	} {
+		c := &behind{commandtest.New(), []command.Command{tt.missed}}
+		c.Must(tt.applied)
+		h := consul.New(consul.Config{Store: c.Store, Catalog: discovery.Watch(t.Context(), c.Store, nil), Proposer: c, ReadIndex: c.ReadIndex})
+		rec := httptest.NewRecorder()
+		h.ServeHTTP(rec, httptest.NewRequest(http.MethodPut, "/v1/catalog/"+path, strings.NewReader(tt.body)))
+		c.ReadIndex(t.Context())
+		if got := state.Services.Get(c.Store.Snapshot(), add.Service.Key()) != nil; rec.Code != http.StatusOK || got != tt.registered {
+			t.Errorf("%s: %d %s, and registered is %v", path, rec.Code, rec.Body, got)
+		}
 	}
 }

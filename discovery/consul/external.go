@@ -35,6 +35,11 @@ func (s *Server) catalogRegister(w http.ResponseWriter, r *http.Request) error {
 		return fail(http.StatusBadRequest, "Must provide node and address")
 	}
 	commands, err := s.registration(req)
+	if err == nil && len(commands) == 0 { // this node may have missed a change through another one
+		if err = s.consistent(r.Context(), "leader", true); err == nil {
+			commands, err = s.registration(req)
+		}
+	}
 	if err != nil {
 		return err
 	}
@@ -111,6 +116,9 @@ func (s *Server) catalogDeregister(w http.ResponseWriter, r *http.Request) error
 	}
 	if req.Node == "" {
 		return fail(http.StatusBadRequest, "Must provide node")
+	}
+	if err := s.consistent(r.Context(), "leader", true); err != nil { // it may have been registered through another node
+		return err
 	}
 	snap := s.cfg.Store.Snapshot()
 	var commands []command.Command
