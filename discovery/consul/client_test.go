@@ -599,6 +599,19 @@ func TestTxn(t *testing.T) {
 	}
 }
 
+// No request to /v1/kv could read or delete it, but every list of all keys would have it.
+func TestTxnWritesNoKeyWithoutAName(t *testing.T) {
+	a := start(t, nil)
+	for _, verb := range []string{"set", "cas", "lock"} {
+		if code, body, _ := a.do(t, "PUT", "/v1/txn", `[{"KV": {"Verb": "`+verb+`"}}]`); code != 400 {
+			t.Errorf("%s: %d %s", verb, code, body)
+		}
+	}
+	if keys, _, err := a.client.KV().Keys("", "", nil); err != nil || len(keys) > 0 {
+		t.Errorf("keys = %q, %v", keys, err)
+	}
+}
+
 func TestEvents(t *testing.T) {
 	a := start(t, nil)
 	ev := a.client.Event()

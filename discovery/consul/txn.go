@@ -48,6 +48,9 @@ func (s *Server) txn(w http.ResponseWriter, r *http.Request) error {
 		if op.KV == nil {
 			return fail(http.StatusBadRequest, fmt.Sprintf("Operation %d is not of type KV: register services and checks through /v1/agent or /v1/catalog", i))
 		}
+		if verb := op.KV.Verb; op.KV.Key == "" && (verb == "set" || verb == "cas" || verb == "lock") {
+			return fail(http.StatusBadRequest, fmt.Sprintf("Operation %d: Missing key name", i))
+		}
 		if len(op.KV.Value) > maxValue {
 			return fail(http.StatusRequestEntityTooLarge, fmt.Sprintf("Value for key %q is too large (%d > %d bytes)", op.KV.Key, len(op.KV.Value), maxValue))
 		}
