@@ -58,7 +58,7 @@ func (g *Collector) collect(ctx context.Context) error {
 	if err != nil || !g.Leads() {
 		return err
 	}
-	// Images may be pushed or needed again during the sweep, and during each deletion. The log spares only those that a release names.
+	// Images may be pushed or needed again during the sweep, and during each deletion.
 	snap := g.Index.Store.Snapshot()
 	for todo := garbage(snap); len(todo) > 0; {
 		seen := snap.Version()
@@ -71,9 +71,12 @@ func (g *Collector) collect(ctx context.Context) error {
 				break
 			}
 		}
-		m := todo[0]
+		c := &command.DeleteManifest{Repo: todo[0].Repository, Digest: string(todo[0].Digest), At: time.Now().UTC()}
+		if command.ClusterLevel(snap) >= command.LevelUnusedAt {
+			c.UnusedAt = snap.Index() // after other writes the manifest stays until the next collection
+		}
 		todo = todo[1:]
-		if err := g.Index.propose(ctx, &command.DeleteManifest{Repo: m.Repository, Digest: string(m.Digest), At: time.Now().UTC()}); err != nil {
+		if err := g.Index.propose(ctx, c); err != nil {
 			return err
 		}
 	}

@@ -128,6 +128,33 @@ func TestCostOfADeletionDoesNotGrowWithTheRegistry(t *testing.T) {
 	}
 }
 
+// beforeFirst is a proposer whose first command is overtaken by others.
+type beforeFirst afterFirst
+
+func (p *beforeFirst) Propose(ctx context.Context, c command.Command) (command.Result, error) {
+	p.Must(p.others...)
+	p.others = nil
+	return p.Cluster.Propose(ctx, c)
+}
+
+func TestUseThatOvertakesADeletionKeepsTheImage(t *testing.T) {
+	old := model.Manifest{Repo: "db", Digest: "part"}
+	for name, use := range map[string]command.Command{
+		"tag":                &command.PutManifest{Manifest: old, Tags: []string{"v1"}},
+		"push":               &command.PutManifest{Manifest: model.Manifest{Repo: "db", Digest: "part", PushedAt: time.Now()}},
+		"release of a whole": release("whole"),
+		"nothing":            &command.PutEnvironment{Environment: model.Environment{Name: "other"}},
+	} {
+		c := commandtest.New()
+		c.Raise()
+		c.Must(&command.PutManifest{Manifest: old}, &command.PutManifest{Manifest: model.Manifest{Repo: "db", Digest: "whole", Manifests: []string{"part"}}})
+		err := newCollector(t, Index{Store: c.Store, Proposer: &beforeFirst{c, []command.Command{use}}}, true).collect(t.Context())
+		if kept := state.Manifests.Get(c.Store.Snapshot(), old.Key()) != nil; err != nil || kept == (name == "nothing") {
+			t.Errorf("%s: kept %v, %v", name, kept, err)
+		}
+	}
+}
+
 func TestEachKindOfUseIsSeenDuringACollection(t *testing.T) {
 	old := model.Manifest{Repo: "db", Digest: "old"}
 	for name, use := range map[string]command.Command{

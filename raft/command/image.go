@@ -53,9 +53,18 @@ type DeleteManifest struct {
 	Repo   string    `json:"repo"`
 	Digest string    `json:"digest"`
 	At     time.Time `json:"at"`
+	// UnusedAt, if given, is the index of the state in which nothing needed the manifest. If manifests, tags or releases
+	// have changed since, the command does nothing.
+	UnusedAt uint64 `json:"unusedAt,omitempty" level:"12"`
 }
 
+// LevelUnusedAt is the protocol level of DeleteManifest.UnusedAt.
+const LevelUnusedAt = 12
+
 func (c *DeleteManifest) apply(tx *state.Tx, index uint64) (any, *model.Error) {
+	if s := &tx.Snapshot; c.UnusedAt != 0 && max(state.Manifests.Index(s), state.Tags.Index(s), state.Releases.Index(s)) > c.UnusedAt {
+		return nil, nil
+	}
 	key := c.Repo + "@" + c.Digest
 	for r := range state.Releases.All(&tx.Snapshot) {
 		if r.Digest == c.Digest {
