@@ -34,6 +34,8 @@ type worker struct {
 	saving chan struct{} // a semaphore, held while the status changes and is written to disk
 	status model.TaskStatus
 
+	resumed bool // from a checkpoint
+
 	stopOnce sync.Once
 	stopped  chan struct{}
 	stopWhy  string
@@ -64,7 +66,7 @@ func newWorker(a *Agent, t model.Task, spec model.AppSpec, cp *checkpoint) *work
 	w := &worker{a: a, task: t, spec: spec, status: t.Status, stopped: make(chan struct{}), saving: make(chan struct{}, 1),
 		log: a.cfg.Log.With("task", t.ID)}
 	if cp != nil {
-		w.status, w.local = cp.Status, cp.Local
+		w.status, w.local, w.resumed = cp.Status, cp.Local, true
 	} else {
 		w.local = localVolumes(a.cfg.Store.Snapshot(), &spec)
 	}
@@ -129,7 +131,11 @@ const (
 // nothing more to do.
 func (w *worker) start(ctx context.Context) bool {
 	mayRun := w.status.State == model.TaskStarting // by the previous agent
-	w.set(func(st *model.TaskStatus) { st.State = model.TaskStarting })
+	if err := w.set(func(st *model.TaskStatus) { st.State = model.TaskStarting }); err != nil && !w.resumed {
+		// The next agent would not know which volumes its container writes to.
+		w.discard(ctx, mayRun, func() { w.finish(model.TaskFailed, "its node cannot save its checkpoint: "+err.Error(), nil) })
+		return false
+	}
 	starting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() { // stopping interrupts a long pull
@@ -455,18 +461,19 @@ func (w *worker) finish(state model.TaskState, why string, code *int) {
 }
 
 // set changes the status, saves it and then reports it, so that a restarted
-// agent never reports an older status than before.
-func (w *worker) set(change func(*model.TaskStatus)) {
-	w.setIf(func(st *model.TaskStatus) bool { change(st); return true })
+// agent never reports an older status than before. If it cannot be saved, it is
+// reported all the same, and the error is logged and returned.
+func (w *worker) set(change func(*model.TaskStatus)) error {
+	return w.setIf(func(st *model.TaskStatus) bool { change(st); return true })
 }
 
 // setIf is set, but does nothing if change returns false.
-func (w *worker) setIf(change func(*model.TaskStatus) bool) {
+func (w *worker) setIf(change func(*model.TaskStatus) bool) error {
 	w.saving <- struct{}{}
 	defer func() { <-w.saving }()
 	st := w.status
 	if !change(&st) {
-		return
+		return nil
 	}
 	st.Seq, st.At, st.UUID = st.Seq+1, w.a.cfg.Now(), uuid.NewString()
 	st.Container = containerID(w.task.ID)
@@ -474,10 +481,12 @@ func (w *worker) setIf(change func(*model.TaskStatus) bool) {
 		w.log.Info("task", "state", st.State, "why", st.Message)
 	}
 	w.status = st
-	if err := w.a.checks.save(checkpoint{Task: w.task, Spec: w.spec, Status: st, Local: w.local}); err != nil {
+	err := w.a.checks.save(checkpoint{Task: w.task, Spec: w.spec, Status: st, Local: w.local})
+	if err != nil {
 		w.log.Error("cannot save the task's checkpoint; a restart of the node may lose the task", "err", err)
 	}
 	w.a.report.add(st)
+	return err
 }
 
 // container is the engine for images.

@@ -1,0 +1,48 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"appliance/raft/model"
+	"appliance/raft/needs"
+	"appliance/sched/runtime/fake"
+)
+
+// countRuns counts how often the program of web:1 begins.
+func (b *bench) countRuns() *atomic.Int32 {
+	runs := new(atomic.Int32)
+	b.engine.Program("127.0.0.1:5000/web:1", func(ctx context.Context, p *fake.Proc) int {
+		runs.Add(1)
+		return fake.UntilTerm(ctx, p)
+	})
+	return runs
+}
+
+// The next agent would not know that its container writes to the volume.
+func TestTaskDoesNotStartWithoutACheckpoint(t *testing.T) {
+	dir := needs.Disk(t, "1m")
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t)
+		b.dir = dir
+		runs := b.countRuns()
+		b.start()
+		if err := os.WriteFile(filepath.Join(dir, "filler"), make([]byte, 1<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
+			t.Fatal(err)
+		}
+		b.app(model.AppSpec{Image: "web:1", Volumes: []model.VolumeMount{notes}, Env: map[string]string{"LONG": strings.Repeat("x", 16<<10)}})
+		b.place("web.1")
+		time.Sleep(time.Minute)
+		if st := b.task("web.1").Status; runs.Load() != 0 || st.State != model.TaskFailed || !strings.Contains(st.Message, "no space left") {
+			t.Errorf("%d runs, %s: %s", runs.Load(), st.State, st.Message)
+		}
+	})
+}
