@@ -288,6 +288,9 @@ func stopReason(t *model.Task) string {
 
 func (a *Agent) spawn(ctx context.Context, t model.Task, spec model.AppSpec, cp *checkpoint) {
 	w := newWorker(a, t, spec, cp)
+	if t.Stop {
+		w.stop(t.StopWhy)
+	}
 	a.workers[t.ID] = w
 	a.wg.Add(1)
 	go func() {

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"appliance/raft/command"
 	"appliance/raft/model"
 	"appliance/raft/needs"
 	"appliance/sched/runtime/fake"
@@ -43,6 +44,21 @@ func TestTaskDoesNotStartWithoutACheckpoint(t *testing.T) {
 		time.Sleep(time.Minute)
 		if st := b.task("web.1").Status; runs.Load() != 0 || st.State != model.TaskFailed || !strings.Contains(st.Message, "no space left") {
 			t.Errorf("%d runs, %s: %s", runs.Load(), st.State, st.Message)
+		}
+	})
+}
+
+func TestTaskThatIsToStopAlreadyDoesNotStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t)
+		runs := b.countRuns()
+		b.app(model.AppSpec{Image: "web:1"})
+		b.place("web.1")
+		b.do(&command.StopTasks{Tasks: []string{"web.1"}, Why: "scaled down"})
+		b.start()
+		b.state("web.1", model.TaskKilled)
+		if why := b.task("web.1").Status.Message; runs.Load() != 0 || why != "scaled down" {
+			t.Errorf("%d runs: %s", runs.Load(), why)
 		}
 	})
 }

@@ -148,6 +148,10 @@ func (w *worker) start(ctx context.Context) bool {
 	started := w.a.starts.enter(starting)
 	var err error
 	for try := range startTries {
+		if w.stopRequested() {
+			cancel()
+			break
+		}
 		err = w.eng.start(starting)
 		mayRun = mayRun || err == nil || errors.As(err, new(startError))
 		if err == nil || starting.Err() != nil || !temporary(err) {
