@@ -274,10 +274,12 @@ func (a *Agent) endUnknown(ctx context.Context, known map[string]bool) {
 	snap := a.cfg.Store.Snapshot()
 	for _, id := range unknown {
 		if t := state.Tasks.Get(snap, id); t == nil || t.Node != a.cfg.Node {
-			a.workers[id].stop("the task is not in the cluster's state any more")
+			a.workers[id].stop(whyUnknown)
 		}
 	}
 }
+
+const whyUnknown = "the task is not in the cluster's state any more"
 
 func stopReason(t *model.Task) string {
 	if t.Status.State.Terminal() {

@@ -62,3 +62,41 @@ func TestTaskThatIsToStopAlreadyDoesNotStart(t *testing.T) {
 		}
 	})
 }
+
+// The node was away while it pulled the image. A migration must not run again after its replacement.
+func TestInterruptedStartOfAJobWaitsForTheCurrentState(t *testing.T) {
+	for name, c := range map[string]struct {
+		meanwhile []command.Command
+		runs      int32
+	}{
+		"still wanted": {nil, 1},
+		"stopped":      {[]command.Command{&command.StopTasks{Tasks: []string{"web.1"}}}, 0},
+		"lost":         {[]command.Command{&command.SetNodeStatus{Node: "n1", Status: model.NodeDown}}, 0},
+		"forgotten":    {[]command.Command{&command.SetNodeStatus{Node: "n1", Status: model.NodeDown}, &command.ForgetTasks{Tasks: []string{"web.1"}}}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newBench(t)
+				runs := b.countRuns()
+				b.engine.Fail("Pull", errors.New("no leader"))
+				b.start()
+				b.app(model.AppSpec{Image: "web:1", Once: true})
+				b.place("web.1")
+				b.state("web.1", model.TaskStarting)
+				b.stop()
+				b.engine.Fail("Pull", nil)
+				b.fresh.Store(false)
+				b.start()
+				time.Sleep(time.Minute)
+				for _, c := range c.meanwhile { // its state catches up
+					b.do(c)
+				}
+				b.fresh.Store(true)
+				time.Sleep(time.Minute)
+				if runs.Load() != c.runs || b.running("web.1") != (c.runs > 0) {
+					t.Errorf("%d runs, want %d", runs.Load(), c.runs)
+				}
+			})
+		})
+	}
+}

@@ -145,10 +145,13 @@ func (w *worker) start(ctx context.Context) bool {
 		case <-starting.Done():
 		}
 	}()
+	if w.resumed && w.spec.Once {
+		w.confirm(starting)
+	}
 	started := w.a.starts.enter(starting)
 	var err error
 	for try := range startTries {
-		if w.stopRequested() {
+		if w.stopRequested() || ctx.Err() != nil {
 			cancel()
 			break
 		}
@@ -182,6 +185,22 @@ func (w *worker) start(ctx context.Context) bool {
 		st.IP = w.eng.ip(ctx)
 	})
 	return true
+}
+
+// confirm waits until the state is current or ctx ends, and stops the task unless the cluster still wants it. It may
+// have been replaced while this node was away.
+func (w *worker) confirm(ctx context.Context) {
+	for !w.a.sync(ctx) {
+		if sleep.For(ctx, contactPoll) != nil {
+			return
+		}
+	}
+	switch t := state.Tasks.Get(w.a.cfg.Store.Snapshot(), w.task.ID); {
+	case t == nil || t.Node != w.a.cfg.Node:
+		w.stop(whyUnknown)
+	case t.Stop || !t.Live():
+		w.stop(stopReason(t))
+	}
 }
 
 // message returns what an error says, and after a semicolon what to do: "appliance why" shows that apart.
