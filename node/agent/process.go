@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -111,7 +112,15 @@ func (p *process) start(ctx context.Context) error {
 	if _, err := out.Write(raw); err != nil {
 		return err
 	}
-	go func() { _ = cmd.Wait() }() // reaps the warden if it ends before the agent
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }() // reaps the warden if it ends before the agent
+	for p.pid() == 0 {                  // else it would count as lost
+		select {
+		case <-ended:
+			return nil // wait reports how
+		case <-time.After(time.Millisecond):
+		}
+	}
 	return nil
 }
 
@@ -131,7 +140,7 @@ func (p *process) wait(ctx context.Context) (runtime.Exit, error) {
 			}
 			return runtime.Exit{Known: true, Code: rec.Code, At: rec.At}, nil
 		}
-		if pid := p.pid(); pid > 0 && syscall.Kill(pid, 0) != nil {
+		if p.pid() == 0 {
 			if _, err := os.Stat(p.file("exit.json")); err != nil {
 				return runtime.Exit{}, nil // the warden ended with the machine
 			}
@@ -141,14 +150,31 @@ func (p *process) wait(ctx context.Context) (runtime.Exit, error) {
 	return runtime.Exit{}, ctx.Err()
 }
 
+// pid returns that of the warden, 0 if it does not run. After a reboot another process may have it.
 func (p *process) pid() int {
 	raw, err := os.ReadFile(p.file("warden.pid"))
 	if err != nil {
 		return 0
 	}
 	var pid int
-	_, _ = fmt.Sscan(string(raw), &pid)
+	var born string // wardens of older releases do not write it
+	_, _ = fmt.Sscan(string(raw), &pid, &born)
+	if pid <= 1 || syscall.Kill(pid, 0) != nil || born != "" && born != birth(pid) {
+		return 0
+	}
 	return pid
+}
+
+// birth returns the boot and the start time of a process, which tell it from others with its pid; "" if there is none.
+func birth(pid int) string {
+	const startTime = 19 // among the fields after the program's name, see proc_pid_stat(5)
+	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+	if len(fields) <= startTime {
+		return ""
+	}
+	return fmt.Sprintf("%s/%s", bytes.TrimSpace(boot), fields[startTime])
 }
 
 func (p *process) ip(context.Context) string { return "" }

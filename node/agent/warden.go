@@ -41,7 +41,7 @@ func warden() error {
 	base := filepath.Dir(j.Dir)
 	// They are for the command, which would inherit that they are ignored, but not that they are caught.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)
-	if err := writeFile(filepath.Join(base, "warden.pid"), fmt.Appendln(nil, os.Getpid())); err != nil {
+	if err := writeFile(filepath.Join(base, "warden.pid"), fmt.Appendln(nil, os.Getpid(), birth(os.Getpid()))); err != nil {
 		return err
 	}
 	rec := exitRecord{}
