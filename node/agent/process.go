@@ -220,4 +220,13 @@ func (p *process) stop(ctx context.Context, grace time.Duration) error {
 	return syscall.Kill(command, syscall.SIGKILL)
 }
 
-func (p *process) remove(context.Context) error { return nil } // the sandbox is kept for its output
+// remove kills what still runs. The sandbox is kept for its output.
+func (p *process) remove(context.Context) error {
+	if _, err := os.Stat(p.file("exit.json")); err == nil {
+		return nil
+	}
+	if pid := p.pid(); pid > 0 {
+		_ = syscall.Kill(-pid, syscall.SIGKILL) // it may have ended
+	}
+	return nil
+}

@@ -66,3 +66,23 @@ func TestCommandTaskIsLostWithItsMachine(t *testing.T) {
 		})
 	}
 }
+
+// A task that is stopped while it starts gets no stop signal: it is only removed.
+func TestCommandTaskThatIsStoppedWhileItStartsEnds(t *testing.T) {
+	b := newBench(t)
+	task := model.Task{ID: "f-1", Framework: "f", Node: "n1", Foreign: &model.ForeignTask{TaskID: "1", Shell: true, Value: "exec sleep 30"}}
+	b.do(&command.PutFramework{Framework: model.Framework{ID: "f"}})
+	b.do(&command.LaunchTasks{Tasks: []model.Task{task}})
+	p := newProcess(Config{Dir: b.dir}, task, foreignSpec(task.Foreign))
+	if err := p.start(t.Context()); err != nil { // by the previous agent
+		t.Fatal(err)
+	}
+	pid, _ := b.pidIn(p, "command.pid")
+	b.do(&command.StopTasks{Tasks: []string{"f-1"}, Why: "killed by its framework"})
+	b.start()
+	b.state("f-1", model.TaskKilled)
+	b.until("the command has ended", func() bool {
+		args, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // a zombie has none
+		return len(args) == 0
+	})
+}
