@@ -98,7 +98,8 @@ type Agent struct {
 	workers map[string]*worker // by task id; owned by Run
 	synced  bool               // the state was current at least once since the start; an older one may list tasks that ended long ago
 	wg      sync.WaitGroup
-	done    chan string // ids of workers that have ended
+	done    chan string           // ids of workers that have ended
+	listed  chan []runtime.Status // the node's containers, once
 	starts  starts
 }
 
@@ -120,7 +121,7 @@ func Open(cfg Config) (*Agent, error) {
 	return &Agent{
 		cfg: cfg, checks: checks, report: newReporter(cfg.Node, cfg.Proposer, checks, cfg.Log),
 		contact: &contact{fresh: cfg.Fresh, now: cfg.Now, after: cfg.MastersLostAfter},
-		workers: map[string]*worker{}, done: make(chan string, 64), starts: newStarts(),
+		workers: map[string]*worker{}, done: make(chan string, 64), listed: make(chan []runtime.Status, 1), starts: newStarts(),
 	}, nil
 }
 
@@ -140,7 +141,6 @@ func (a *Agent) Run(ctx context.Context) error {
 	if err := a.resume(ctx); err != nil {
 		return err
 	}
-	var swept bool
 	var tried time.Time
 	for {
 		a.contact.lost() // records contact; at least every second
@@ -150,9 +150,9 @@ func (a *Agent) Run(ctx context.Context) error {
 			a.synced = true
 			snap = a.cfg.Store.Snapshot()
 			a.reconcile(ctx, snap)
+			a.wg.Go(func() { a.list(ctx) })
 		}
 		if a.synced && time.Since(tried) >= sweepPause {
-			swept = swept || a.removeUnknown(ctx)
 			a.pruneDirs(snap)
 			tried = time.Now()
 		}
@@ -180,8 +180,8 @@ func (a *Agent) sync(ctx context.Context) bool {
 	return a.cfg.Sync(ctx) == nil
 }
 
-// await returns when the state has changed or a worker has ended, and at least
-// every second, because Fresh has no signal.
+// await returns when the state has changed, a worker has ended or the containers
+// are listed, and at least every second, because Fresh has no signal.
 func (a *Agent) await(ctx context.Context, snap *state.Snapshot) error {
 	tick, cancel := context.WithTimeout(ctx, sleep.Next(time.Second))
 	defer cancel()
@@ -192,6 +192,8 @@ func (a *Agent) await(ctx context.Context, snap *state.Snapshot) error {
 	case id := <-a.done:
 		delete(a.workers, id)
 		cancel()
+	case list := <-a.listed:
+		a.removeUnknown(ctx, list)
 	case <-changed:
 	}
 	return ctx.Err()
@@ -337,32 +339,49 @@ func localVolumes(snap *state.Snapshot, spec *model.AppSpec) map[string]string {
 // sweepPause is the time between two attempts to remove what ended tasks have left.
 const sweepPause = time.Minute
 
-// removeUnknown removes containers and secrets of tasks without a worker: left by
-// a crash, or by tasks that were replaced while this node was down. It returns
-// false if it has to be repeated.
-func (a *Agent) removeUnknown(ctx context.Context) bool {
-	list, err := a.cfg.Runtime.List(ctx, map[string]string{labelNode: a.cfg.Node})
-	if err != nil {
-		a.cfg.Log.Warn("cannot list containers; retrying", "err", err)
-		return false
+// persist repeats a call of the engine until it succeeds or ctx ends. That may take
+// long: the main loop must not wait for it.
+func persist(ctx context.Context, log *slog.Logger, what string, call func(context.Context) error) {
+	for {
+		try, cancel := context.WithTimeout(ctx, engineTimeout)
+		err := call(try)
+		cancel()
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		log.Warn("cannot "+what+"; retrying", "err", err)
+		if sleep.For(ctx, sweepPause) != nil {
+			return
+		}
 	}
+}
+
+// list sends the node's containers to the main loop.
+func (a *Agent) list(ctx context.Context) {
+	persist(ctx, a.cfg.Log, "list containers", func(ctx context.Context) error {
+		list, err := a.cfg.Runtime.List(ctx, map[string]string{labelNode: a.cfg.Node})
+		if err == nil {
+			a.listed <- list
+		}
+		return err
+	})
+}
+
+// removeUnknown removes containers and secrets of tasks without a worker: left by
+// a crash, or by tasks that were replaced while this node was down.
+func (a *Agent) removeUnknown(ctx context.Context, list []runtime.Status) {
 	for _, c := range list {
 		id := c.Labels[labelTask]
 		if a.workers[id] != nil {
 			continue
 		}
-		a.cfg.Log.Info("remove container of an unknown task", "task", id, "container", c.ID)
-		if err := a.cfg.Runtime.Remove(ctx, c.ID); err != nil {
-			a.cfg.Log.Warn("cannot remove container; retrying", "container", c.ID, "err", err)
-			a.wg.Go(func() { // attempts may take long, and other tasks shall not wait
-				for err != nil && sleep.For(ctx, sweepPause) == nil {
-					err = a.cfg.Runtime.Remove(ctx, c.ID)
-				}
-			})
-		}
+		log := a.cfg.Log.With("task", id, "container", c.ID)
+		log.Info("remove container of an unknown task")
+		a.wg.Go(func() {
+			persist(ctx, log, "remove container", func(ctx context.Context) error { return a.cfg.Runtime.Remove(ctx, c.ID) })
+		})
 	}
 	a.removeUnknownSecrets()
-	return true
 }
 
 // keepDirs is how many directories of ended tasks are kept for `appliance

@@ -3,6 +3,7 @@ package agent
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"context"
 	"encoding/json"
@@ -73,6 +74,7 @@ type bench struct {
 	lostAfter time.Duration
 	drained   func(ctx context.Context, task string)
 	filtered  func(ctx context.Context)
+	driver    runtime.Runtime // nil: that of engine
 	stop      func()
 }
 
@@ -98,7 +100,7 @@ func (b *bench) do(c command.Command) command.Result {
 func (b *bench) start() {
 	b.t.Helper()
 	a, err := Open(Config{Node: "n1", Name: "ms1", Addr: "127.0.0.1", Dir: b.dir, Store: b.log.store, Proposer: b.log,
-		Runtime: b.engine.Open(), Volumes: mounted(b.dir), Fresh: b.fresh.Load, Sync: b.sync, MastersLostAfter: b.lostAfter, Drained: b.drained, Filtered: b.filtered, Registry: "127.0.0.1:5000", Log: slog.New(slog.DiscardHandler)})
+		Runtime: cmp.Or[runtime.Runtime](b.driver, b.engine.Open()), Volumes: mounted(b.dir), Fresh: b.fresh.Load, Sync: b.sync, MastersLostAfter: b.lostAfter, Drained: b.drained, Filtered: b.filtered, Registry: "127.0.0.1:5000", Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		b.t.Fatal(err)
 	}

@@ -1,8 +1,10 @@
 package agent
 
 import (
+	"context"
 	"io"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -131,6 +133,57 @@ func TestContainerThatWasLeftIsRemovedWhenTheEngineIsBack(t *testing.T) {
 				time.Sleep(2 * time.Minute)
 				if b.running("web.1") {
 					t.Error("it still runs")
+				}
+			})
+		})
+	}
+}
+
+// hanging is a driver whose first call of op gets no answer.
+type hanging struct {
+	runtime.Runtime
+	op   string
+	hung atomic.Bool
+}
+
+func (h *hanging) hang(ctx context.Context, op string) error {
+	if op == h.op && !h.hung.Swap(true) {
+		<-ctx.Done()
+	}
+	return ctx.Err()
+}
+
+func (h *hanging) List(ctx context.Context, labels map[string]string) ([]runtime.Status, error) {
+	if err := h.hang(ctx, "List"); err != nil {
+		return nil, err
+	}
+	return h.Runtime.List(ctx, labels)
+}
+
+func (h *hanging) Remove(ctx context.Context, id string) error {
+	if err := h.hang(ctx, "Remove"); err != nil {
+		return err
+	}
+	return h.Runtime.Remove(ctx, id)
+}
+
+func TestContainerThatWasLeftAndHangsDelaysNoTask(t *testing.T) {
+	for _, op := range []string{"List", "Remove"} {
+		t.Run(op, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := withoutEngine(t)
+				time.Sleep(5 * time.Minute)
+				b.state("web.1", model.TaskLost)
+				b.stop()
+				b.engineFails(nil)
+				b.driver = &hanging{Runtime: b.engine.Open(), op: op}
+				b.start()
+				synctest.Wait()
+				b.place("web.2")
+				b.state("web.2", model.TaskRunning)
+				time.Sleep(5 * time.Minute)
+				if b.running("web.1") || !b.running("web.2") {
+					t.Errorf("containers %v", b.engine.IDs())
 				}
 			})
 		})
