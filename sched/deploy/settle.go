@@ -165,7 +165,7 @@ func (s *survey) notComingUp(p *Plan) (why string) {
 			continue
 		}
 		placed++
-		starting := t.Status.State == model.TaskRunning && t.Status.ReadyAt.IsZero()
+		starting := t.Status.State == model.TaskRunning && t.Status.ReadyAt.IsZero() && !s.isReady(t) // without checks it has no ReadyAt
 		wrong = wrong && starting && t.Status.Reason == model.ReasonWrongAnswer
 		notUp = notUp && starting && (s.Overloaded == nil || !s.Overloaded(t.Node))
 	}

@@ -430,3 +430,19 @@ func TestInstanceThatCannotBeKilledEndsTheDeployment(t *testing.T) {
 		})
 	}
 }
+
+// An agent reports neither health nor the time of readiness for an instance without checks.
+func TestReleaseWithoutChecksMaySettleForLong(t *testing.T) {
+	w := newWorld(t, 3)
+	w.watch = &Watch{}
+	w.deploy(model.AppSpec{Checks: []model.Check{{Type: "tcp"}}}, 3)
+	w.converge(all)
+	id := w.deploy(model.AppSpec{Upgrade: model.UpgradePolicy{Settle: new(model.Duration(3 * notUpTimeout))}}, 3)
+	w.settle()
+	for _, task := range w.count().target {
+		w.observe(task, func(st *model.TaskStatus) { st.State, st.StartedAt = model.TaskRunning, w.now })
+	}
+	if d := w.until(id, all); d.State != model.DeploymentSucceeded {
+		t.Errorf("%s: %s", d.State, d.Why)
+	}
+}
