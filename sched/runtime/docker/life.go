@@ -14,6 +14,7 @@ import (
 	"github.com/docker/docker/api/types/container"
 	"github.com/docker/docker/api/types/filters"
 
+	"appliance/raft/sleep"
 	"appliance/sched/runtime"
 	"appliance/sched/runtime/network"
 )
@@ -172,9 +173,10 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	err := r.api.ContainerRemove(ctx, id, container.RemoveOptions{Force: true, RemoveVolumes: true})
-	if errdefs.IsConflict(err) { // "removal is already in progress"
-		err = nil
+	opts := container.RemoveOptions{Force: true, RemoveVolumes: true}
+	err := r.api.ContainerRemove(ctx, id, opts)
+	for errdefs.IsConflict(err) && sleep.For(ctx, 100*time.Millisecond) == nil { // "removal is already in progress": it may still run
+		err = r.api.ContainerRemove(ctx, id, opts)
 	}
 	if err != nil && !errdefs.IsNotFound(err) {
 		return wrap(err, "remove container %s", id)
