@@ -96,6 +96,9 @@ type Mount struct {
 	Source      string `json:"source"` // absolute, on the host
 	Destination string `json:"destination"`
 	ReadOnly    bool   `json:"readOnly,omitempty"`
+	// Whole says that a VOLUME of the image below Destination must be in Source, too. An engine that would keep it apart,
+	// and delete it with the container, refuses with ErrInvalid. It is not stored with the container.
+	Whole bool `json:"-"`
 }
 
 // Tmpfs is an empty directory in memory, without devices and programs.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -50,6 +51,9 @@ func (r *Runtime) Create(ctx context.Context, spec runtime.ContainerSpec) error 
 	if err != nil {
 		return err
 	}
+	if err := r.checkVolumes(ctx, spec, conf.Image); err != nil {
+		return err
+	}
 	if err := r.wrap(ctx, spec, conf); err != nil {
 		return err
 	}
@@ -65,6 +69,40 @@ func (r *Runtime) Create(ctx context.Context, spec runtime.ContainerSpec) error 
 		return err
 	}
 	return wrap(err, "create container %s", spec.ID)
+}
+
+// checkVolumes refuses a VOLUME of the image inside a mount that must be whole: the engine would put an anonymous volume
+// there. To bind that directory of the mount instead would follow a link that an app has made.
+func (r *Runtime) checkVolumes(ctx context.Context, spec runtime.ContainerSpec, image string) error {
+	whole := map[string]bool{} // by path in the container
+	for _, m := range spec.Tmpfs {
+		whole[path.Clean(m.Path)] = false
+	}
+	for _, m := range spec.Mounts {
+		whole[path.Clean(m.Destination)] = m.Whole
+	}
+	if !slices.ContainsFunc(spec.Mounts, func(m runtime.Mount) bool { return m.Whole }) {
+		return nil
+	}
+	img, err := r.api.ImageInspect(ctx, image)
+	if errdefs.IsNotFound(err) || err == nil && img.Config == nil {
+		return nil // the creation reports a missing image
+	} else if err != nil {
+		return wrap(err, "create container %s", spec.ID)
+	}
+	for volume := range img.Config.Volumes {
+		volume = path.Join("/", volume)
+		for dir := volume; dir != "/"; dir = path.Dir(dir) {
+			if kept, mounted := whole[dir]; kept && dir != volume {
+				return &runtime.Error{Kind: runtime.ErrInvalid, What: "mount a volume at " + dir,
+					Why: fmt.Errorf("with Docker the image's VOLUME %s would be outside of it, and be deleted with the instance", volume),
+					Do:  "mount a volume at " + volume + ", or a tmpfs if its files need not be kept"}
+			} else if mounted {
+				break
+			}
+		}
+	}
+	return nil
 }
 
 // local reports whether the engine sees this machine's files and ports.

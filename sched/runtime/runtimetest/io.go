@@ -19,25 +19,26 @@ import (
 )
 
 var ioTests = map[string]func(*testing.T, *suite){
-	"Env":              testEnv,
-	"LogsApart":        testLogsApart,
-	"LogsFollow":       testLogsFollow,
-	"LogsTail":         testLogsTail,
-	"Exec":             testExec,
-	"ExecDetachKeys":   testExecDetachKeys,
-	"ExecQuiet":        testExecQuiet,
-	"ExecStdin":        testExecStdin,
-	"ExecLeavesChild":  testExecLeavesChild,
-	"ExecNotRunning":   testExecNotRunning,
-	"ExecCancelled":    testExecCancelled,
-	"ExecKillsGroup":   testExecKillsGroup,
-	"Mounts":           testMounts,
-	"NestedMounts":     testNestedMounts,
-	"MountMissing":     testMountMissing,
-	"MountPoint":       testMountPoint,
-	"HostnameAndHosts": testHostname,
-	"User":             testUser,
-	"Reattach":         testReattach,
+	"Env":               testEnv,
+	"LogsApart":         testLogsApart,
+	"LogsFollow":        testLogsFollow,
+	"LogsTail":          testLogsTail,
+	"Exec":              testExec,
+	"ExecDetachKeys":    testExecDetachKeys,
+	"ExecQuiet":         testExecQuiet,
+	"ExecStdin":         testExecStdin,
+	"ExecLeavesChild":   testExecLeavesChild,
+	"ExecNotRunning":    testExecNotRunning,
+	"ExecCancelled":     testExecCancelled,
+	"ExecKillsGroup":    testExecKillsGroup,
+	"Mounts":            testMounts,
+	"NestedMounts":      testNestedMounts,
+	"VolumeInsideMount": testVolumeInsideAMount,
+	"MountMissing":      testMountMissing,
+	"MountPoint":        testMountPoint,
+	"HostnameAndHosts":  testHostname,
+	"User":              testUser,
+	"Reattach":          testReattach,
 }
 
 func testEnv(t *testing.T, s *suite) {
@@ -279,6 +280,32 @@ func testNestedMounts(t *testing.T, s *suite) {
 	}
 	if written, _ := filepath.Glob(filepath.Join(kept, "*", "x")); len(written) > 0 {
 		t.Error("in a read-only mount:", written)
+	}
+}
+
+// Such as /var/lib/postgresql/data of PostgreSQL's image, with a volume at /var/lib/postgresql.
+func testVolumeInsideAMount(t *testing.T, s *suite) {
+	s.needs(t, s.info.Features.Processes, "mounts")
+	for _, paths := range [][]string{{"/keep/here"}, {"/keep", "/keep/here/"}, {"/keep"}} {
+		spec, file := s.spec(t, "run"), ""
+		for _, path := range paths {
+			dir := Dir(t)
+			if err := os.Mkdir(filepath.Join(dir, "here"), 0o777); err != nil {
+				t.Fatal(err)
+			}
+			spec.Mounts = append(spec.Mounts, runtime.Mount{Source: dir, Destination: path, Whole: true})
+			file = filepath.Join(dir, strings.TrimPrefix("/keep/here/x", path))
+		}
+		if s.info.Name == "docker" && slices.Equal(paths, []string{"/keep"}) {
+			if err := s.rt.Create(t.Context(), spec); !errors.Is(err, runtime.ErrInvalid) || !strings.Contains(err.Error(), "VOLUME /keep/here") {
+				t.Errorf("mounts at %s: %v", paths, err)
+			}
+			continue
+		}
+		s.exec(t, s.start(t, spec), "write", "/keep/here/x", "x")
+		if _, err := os.Stat(file); err != nil {
+			t.Errorf("mounts at %s: %v", paths, err)
+		}
 	}
 }
 
