@@ -40,8 +40,9 @@ const (
 	attachTries = 100
 )
 
-// ErrAttached: a loop device has the file already. It lets go when the last process that uses the files has ended.
-var ErrAttached = errors.New("it is still mounted elsewhere")
+// ErrAttached: a loop device has the file already, or a check that an earlier process began. The device lets go when the last
+// process that uses the files has ended.
+var ErrAttached = errors.New("it is still mounted elsewhere, or being checked")
 
 // An FS is a file system in File that is mounted at Dir. The parents of both must exist.
 type FS struct{ File, Dir string }
@@ -60,7 +61,7 @@ func (fs FS) Create(ctx context.Context, size int64) error {
 		return err
 	}
 	// A new file has only zeros. The type "default" suits a file system that may grow, however small it begins.
-	if err := run(ctx, "mke2fs", "-q", "-F", "-t", "ext4", "-T", "default", "-b", strconv.Itoa(blockSize), "-m", "0",
+	if err := run(ctx, f, "mke2fs", "-q", "-F", "-t", "ext4", "-T", "default", "-b", strconv.Itoa(blockSize), "-m", "0",
 		"-E", "nodiscard,lazy_itable_init=1,lazy_journal_init=1", f.Name()); err != nil {
 		return err
 	}
@@ -86,9 +87,11 @@ func inPlace(f *os.File) {
 	}
 }
 
-// run runs a program of e2fsprogs.
-func run(ctx context.Context, program string, args ...string) error {
-	if out, err := exec.CommandContext(ctx, program, args...).CombinedOutput(); err != nil {
+// run runs a program of e2fsprogs. That keeps f open, and with it its lock: it goes on if this process is killed.
+func run(ctx context.Context, f *os.File, program string, args ...string) error {
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.ExtraFiles = []*os.File{f}
+	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w %s", program, err, strings.Join(strings.Fields(string(out)), " "))
 	}
 	return nil
@@ -173,7 +176,7 @@ func (fs FS) Mount(ctx context.Context) error {
 	if err := lock(f); err != nil {
 		return err
 	}
-	if err := errors.Join(repair(ctx, fs.File), os.MkdirAll(fs.Dir, 0o700)); err != nil {
+	if err := errors.Join(repair(ctx, f), os.MkdirAll(fs.Dir, 0o700)); err != nil {
 		return err
 	}
 	loop, err := attach(f)
@@ -185,8 +188,8 @@ func (fs FS) Mount(ctx context.Context) error {
 }
 
 // repair does what is done at a machine's start: nothing, if the file system is clean and args do not force it.
-func repair(ctx context.Context, args ...string) error {
-	err := run(ctx, "e2fsck", append([]string{"-p"}, args...)...)
+func repair(ctx context.Context, f *os.File, args ...string) error {
+	err := run(ctx, f, "e2fsck", append(args, "-p", f.Name())...)
 	if exit := new(exec.ExitError); errors.As(err, &exit) && exit.ExitCode() == repaired {
 		return nil
 	}
@@ -285,9 +288,9 @@ func (fs FS) growUnmounted(ctx context.Context, loop *os.File, blocks uint64) er
 	if err := fs.unmount(0); err != nil {
 		return err
 	}
-	err := repair(ctx, "-f", loop.Name())
+	err := repair(ctx, loop, "-f")
 	if err == nil {
-		err = run(context.WithoutCancel(ctx), "resize2fs", loop.Name(), strconv.FormatUint(blocks, 10))
+		err = run(context.WithoutCancel(ctx), loop, "resize2fs", loop.Name(), strconv.FormatUint(blocks, 10))
 	}
 	return errors.Join(err, fs.mount(loop))
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"testing"
 	"time"
@@ -181,4 +182,27 @@ func TestOthersFillTheDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+}
+
+// The node is killed during a check. Its service manager ends no other process, and starts it again.
+func TestNoMountBesideTheCheckOfAKilledProcess(t *testing.T) {
+	const env = "TEST_MOUNT_IN"
+	if dir := os.Getenv(env); dir != "" {
+		t.Fatal(FS{File: filepath.Join(dir, "file"), Dir: filepath.Join(dir, "dir")}.Mount(t.Context()))
+	}
+	dir := t.TempDir()
+	fs := mounted(t, dir, 16*mib)
+	check(t, fs.unmount(0))
+	slow := filepath.Join(dir, "e2fsck")
+	check(t, os.WriteFile(slow, []byte("#!/bin/sh\nkill -9 $PPID\nwhile test -e $0; do sleep 0.1; done\n"), 0o700))
+	node := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+	node.Env = append(os.Environ(), env+"="+dir, "PATH="+dir+":"+os.Getenv("PATH"))
+	if out, err := node.CombinedOutput(); err == nil || len(out) > 0 {
+		t.Fatalf("it was not killed: %v %s", err, out)
+	}
+	if err := fs.Mount(t.Context()); !errors.Is(err, ErrAttached) {
+		t.Errorf("during the check: %v", err)
+	}
+	check(t, os.Remove(slow))
+	check(t, fs.Mount(t.Context()))
 }
