@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -73,6 +75,60 @@ func TestSweepKeepsTheMountOfANewTask(t *testing.T) {
 			racing.Wait()
 			if left, err := mount.List(v.stateDir()); err != nil || len(left) != 1 || left[0].Volume != name || !left[0].Healthy {
 				t.Errorf("the mounts are %+v, %v", left, err)
+			}
+		})
+	}
+}
+
+// The volume was removed or restored, and the next sweep has not come yet.
+func TestSaveLeavesOutTheMountOfAnEarlierVolume(t *testing.T) {
+	needs.Root(t)
+	needs.Device(t, "/dev/fuse")
+	for _, earlier := range []string{"with changes", "killed"} {
+		t.Run(earlier, func(t *testing.T) {
+			c := commandtest.New()
+			v := masters(t, c, "mm1")["mm1"]
+			serveMounts(t, v.Service)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			use := func(id string) (kill func()) {
+				c.Must(&command.PutVolume{Volume: model.Volume{Name: "db", ID: id, Primary: "id-mm1", InSync: []string{"id-mm1"}}})
+				eventually(t, "it is served", func() bool { return v.server.Serves("db@" + id) })
+				c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: "db", Path: "/data"}}})
+				c.Run("db."+id, "/test/db", "mm1")
+				dir, err := v.Mount(ctx, "db")
+				if err != nil {
+					t.Fatal(err)
+				}
+				t.Cleanup(func() { _ = mount.ForceUnmount(ctx, v.stateDir(), dir) })
+				if err := os.WriteFile(dir+"/dump", []byte(id), 0o600); err != nil {
+					t.Fatal(err)
+				}
+				all, _ := mount.List(v.stateDir())
+				return func() {
+					_ = syscall.Kill(all[len(all)-1].PID, syscall.SIGKILL)
+					eventually(t, "it has ended", func() bool { now, _ := mount.List(v.stateDir()); return !now[len(all)-1].Healthy })
+				}
+			}
+			if kill := use("1"); earlier == "killed" {
+				kill()
+			}
+			c.Observe("db.1", model.TaskKilled, nil)
+			c.Must(&command.DeleteApp{App: "/test/db"}, &command.DeleteVolume{Name: "db", At: commandtest.Start})
+			v.deleteRemoved(ctx, c.Store.Snapshot())
+			kill := use("2")
+			if err := v.Save(ctx, "db"); err != nil {
+				t.Errorf("the changes are saved, but it says: %v", err)
+			}
+
+			kill()
+			if v.Save(ctx, "db") == nil {
+				t.Error("no error for the present mount")
+			}
+			old := commandtest.New()
+			old.Must(&command.PutVolume{Volume: model.Volume{Name: "db", ID: "0", Primary: "id-mm1"}})
+			if started := (&Service{Config: Config{Node: v.Node, Store: old.Store}}); started.Save(ctx, "db") == nil {
+				t.Error("no error with the old state of a node that has just started")
 			}
 		})
 	}

@@ -199,11 +199,16 @@ func (v *Service) MountLost(name string, pid int) bool {
 	return vol != nil && !vol.Local && v.spec(vol.Identity()).LostBy(pid)
 }
 
-// Save implements agent.Volumes. It does not ask the state, which may lack the volume just after the node's start.
+// Save implements agent.Volumes. It leaves out the mounts of earlier volumes of that name, but only by a state that has been
+// current: just after the node's start it may lack the volume.
 func (v *Service) Save(ctx context.Context, name string) error {
+	var vol *model.Volume
+	if v.current.Load() {
+		vol = state.Volumes.Get(v.Store.Snapshot(), name)
+	}
 	mounts, err := mount.List(v.stateDir())
 	for _, m := range mounts {
-		if model.VolumeName(m.Volume) == name {
+		if model.VolumeName(m.Volume) == name && (vol == nil || vol.Identity() == m.Volume) {
 			err = errors.Join(err, m.Save(ctx))
 		}
 	}
