@@ -2,6 +2,7 @@ package access
 
 import (
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"net/http"
@@ -115,6 +116,29 @@ func TestForwardedPulls(t *testing.T) {
 			if err := a.Registry(r.Context(), r, "a", action); (err == nil) != tc.open {
 				t.Errorf("%s from %q with token %q: %v", action, tc.from, tc.token, err)
 			}
+		}
+	}
+}
+
+// The agent may just have joined by another master. Clients do not repeat a request that was denied.
+func TestOnlyACurrentStateSaysThatAForwarderIsNoMember(t *testing.T) {
+	c := commandtest.New()
+	for _, tc := range []struct {
+		name string
+		sync func() error
+		code int
+	}{
+		{"no leader", func() error { return errors.New("no leader") }, http.StatusServiceUnavailable},
+		{"no member", func() error { return nil }, http.StatusForbidden},
+		{"just joined", func() error { c.Node("ms1", "192.0.2.1", model.RoleAgent); return nil }, http.StatusOK},
+		{"known, without a leader", func() error { return errors.New("no leader") }, http.StatusOK},
+	} {
+		a := Control{Store: c.Store, Sync: func(context.Context) error { return tc.sync() }}
+		ctx := wire.WithPeer(t.Context(), wire.Peer{Identity: pki.Identity{ID: "id-ms1", Name: "ms1", Role: model.RoleAgent}})
+		w := httptest.NewRecorder()
+		a.ServePassed(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})).ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", PathPassed+"/v1/kv/a", nil))
+		if w.Code != tc.code {
+			t.Errorf("%s: %d %s", tc.name, w.Code, w.Body)
 		}
 	}
 }

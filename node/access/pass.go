@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"appliance/node/api"
+	"appliance/node/core"
 	"appliance/raft/command"
 	"appliance/raft/model"
 	"appliance/raft/state"
@@ -135,12 +136,33 @@ func dialed(err error) string {
 // rights. The value is the address of the sender, as the agent says.
 type passedKey struct{}
 
+// member returns an error unless a node belongs to the cluster. Clients take a denial as final, so it needs the newest
+// state: the node may just have joined.
+func (a Control) member(ctx context.Context, id string) error {
+	belongs := func() bool {
+		node := state.Nodes.Get(a.Store.Snapshot(), id)
+		return node != nil && node.Status != model.NodeLeft
+	}
+	if !belongs() && a.Sync != nil {
+		ctx, cancel := context.WithTimeout(ctx, syncWait)
+		defer cancel()
+		if err := a.Sync(ctx); err != nil {
+			return model.Errorf(model.CodeUnavailable, "a master cannot check the forwarded request now").
+				Because("the agent is no member in its state, and %s", core.Leaderless(err)).Try("try again in a moment")
+		}
+	}
+	if !belongs() {
+		return model.Errorf(model.CodeDenied, "only nodes of the cluster may forward requests")
+	}
+	return nil
+}
+
 // ServePassed serves on a master what agents forward to its API.
 func (a Control) ServePassed(h http.Handler) http.Handler {
 	return http.StripPrefix(PathPassed, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		peer, _ := wire.PeerFrom(r.Context())
-		if node := state.Nodes.Get(a.Store.Snapshot(), peer.ID); node == nil || node.Status == model.NodeLeft {
-			api.Refuse(w, model.Errorf(model.CodeDenied, "only nodes of the cluster may forward requests"))
+		if err := a.member(r.Context(), peer.ID); err != nil {
+			api.Refuse(w, err)
 			return
 		}
 		if path, err := url.ParseRequestURI(r.Header.Get(headerPath)); err == nil {
