@@ -127,7 +127,7 @@ func (c *Checker) collect(ctx context.Context, snap *state.Snapshot, index uint6
 
 // findDiverged returns the nodes that differ from the majority of the masters, or, if
 // there is none, from self. Known differences keep the index at which they were
-// found.
+// found. They stay until their node is compared again, and while self has one and there is no majority.
 func findDiverged(snap *state.Snapshot, self string, hashes map[string]state.Hash, known []model.Divergence) []model.Divergence {
 	votes := map[string]int{}
 	masters := 0
@@ -144,7 +144,17 @@ func findDiverged(snap *state.Snapshot, self string, hashes map[string]state.Has
 			break
 		}
 	}
+	undecided := 2*votes[right.Sum] <= masters && slices.ContainsFunc(known, func(d model.Divergence) bool { return d.Node == self })
 	var out []model.Divergence
+	for _, d := range known {
+		h, answered := hashes[d.Node]
+		if n := state.Nodes.Get(snap, d.Node); n != nil && n.Status != model.NodeLeft && (undecided || !answered || !h.Comparable(right)) {
+			out = append(out, d)
+		}
+	}
+	if undecided {
+		return out
+	}
 	for id, h := range hashes {
 		n := state.Nodes.Get(snap, id)
 		if n == nil || !h.Comparable(right) || h.Sum == right.Sum {

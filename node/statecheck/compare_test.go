@@ -209,3 +209,17 @@ func TestJudge(t *testing.T) {
 		})
 	}
 }
+
+// A master is away. The advice for a difference replaces the state of the node that is named.
+func TestKnownDifferenceStaysWhileAMasterIsAway(t *testing.T) {
+	for _, away := range []string{"m2", "m3"} {
+		r := newReplicas(t)
+		r.corrupt("m2")
+		r.compare("m1")
+		delete(r.nodes, away)
+		leader := map[string]string{"m2": "m1", "m3": "m2"}[away]
+		if found, _ := r.compare(leader); !slices.Equal(found, []string{"m2: kv"}) {
+			t.Errorf("without %s, %s finds %v", away, leader, found)
+		}
+	}
+}
