@@ -54,8 +54,12 @@ func (s *Server) expectBackups(ctx context.Context, in *BackupSchedule) (any, er
 		failed = c.BackupFailed
 	}
 	_, err := command.Do(ctx, s.Proposer, &command.ExpectBackups{Every: in.Every})
-	if err == nil && in.Every > 0 && failed != "" { // ExpectBackups forgets it, but it is of the schedule's first backup
-		_, err = command.Do(ctx, s.Proposer, &command.RecordBackup{At: time.Now().UTC(), Where: "its new schedule", Failed: failed})
+	where := "its new schedule"
+	if in.Every == 0 {
+		where, failed = "its former schedule", backup.AdviceIn(failed)
+	}
+	if err == nil && failed != "" { // ExpectBackups forgets it, but it is of the schedule's first backup, or an app may be frozen
+		_, err = command.Do(ctx, s.Proposer, &command.RecordBackup{At: time.Now().UTC(), Where: where, Failed: failed})
 	}
 	return was, err
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"appliance/node/api"
+	"appliance/node/backup"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
@@ -32,6 +33,9 @@ func TestBackupSchedule(t *testing.T) {
 	h.Must(&command.RecordBackup{At: commandtest.Start, Where: "/mnt/backup", Failed: "it lacks volumes/shop"})
 	change(`{"every": "1h"}`, time.Hour, time.Hour, "it lacks volumes/shop")
 	change(`{"every": 0}`, time.Hour, 0, "")
+	frozen := backup.Backup{Missing: []string{"after:/test/db", "after:/test/shard#1"}}.Advice()
+	h.Must(&command.RecordBackup{At: commandtest.Start, Where: "/mnt/backup", Failed: "it was interrupted" + frozen})
+	change(`{"every": 0}`, 0, 0, strings.TrimPrefix(frozen, "; "))
 }
 
 // A master that stops still answers while it hands its volumes over. A backup that began then would leave its lock.

@@ -11,11 +11,38 @@ import (
 	"appliance/raft/state"
 )
 
+// frozenText follows the name of an app in stillFrozen.
+const frozenText = " may still be frozen: when it has an instance, run its backup.after yourself, with appliance exec"
+
 // stillFrozen is the advice for an app in which the command after the copy has failed.
 func stillFrozen(app string) string {
-	text := app + " may still be frozen: when it has an instance, run its backup.after yourself, with appliance exec"
+	text := app + frozenText
 	if strings.Contains(app, "#") {
 		text += "; appliance ps --json has the instance number of each task"
+	}
+	return text
+}
+
+// namedFrozen returns the apps that the record of a failed backup names by stillFrozen.
+func namedFrozen(failed string) (apps []string) {
+	for part := range strings.SplitSeq(failed, "; ") {
+		if names, ok := strings.CutSuffix(part, frozenText); ok {
+			apps = append(apps, strings.Split(names, " and ")...)
+		}
+	}
+	return apps
+}
+
+// AdviceIn returns what the record of a failed backup says about frozen apps; "" if nothing.
+func AdviceIn(failed string) string { return strings.TrimPrefix(Backup{}.adviceAfter(failed), "; ") }
+
+// adviceAfter is Advice, also for the apps in the record of an earlier failure, unless b is known to have run their commands.
+func (b Backup) adviceAfter(failed string) string {
+	text := b.Advice()
+	for _, app := range namedFrozen(failed) {
+		if !slices.Contains(b.Missing, "after:"+app) && (b.ID == "" || slices.Contains(b.Missing, "before:"+app)) {
+			text += "; " + stillFrozen(app)
+		}
 	}
 	return text
 }

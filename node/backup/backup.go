@@ -314,7 +314,7 @@ func (p Place) storedBut(b Backup, what string, why error) error {
 func (s *Service) failed(ctx context.Context, p Place, b Backup, why string) {
 	for c := range state.Clusters.All(s.Store.Snapshot()) {
 		if b.ID != "" || b.Advice() != "" || c.BackupFailed != "" || !c.BackedUp.IsZero() {
-			s.record(ctx, &command.RecordBackup{At: time.Now().UTC(), Where: p.Repository, Failed: fmt.Sprintf("%.500s%.500s", why, b.Advice())})
+			s.record(ctx, &command.RecordBackup{At: time.Now().UTC(), Where: p.Repository, Failed: fmt.Sprintf("%.500s%.500s", why, b.adviceAfter(c.BackupFailed))})
 		}
 	}
 }

@@ -438,3 +438,27 @@ func TestAppThatStaysFrozenIsAlwaysNamed(t *testing.T) {
 		}
 	}
 }
+
+// A backup that does not run the app's commands changes nothing for it.
+func TestFrozenAppIsNamedUntilItsCommandHasRun(t *testing.T) {
+	at, m := Place{Repository: t.TempDir(), Password: "correct horse"}, newMaster(t, "m")
+	m.volume(t, "db", "text")
+	m.Must(&command.RegisterNode{Node: model.Node{ID: "id-agent", Name: "agent", Role: model.RoleAgent, Addr: "10.0.0.9", Status: model.NodeReady, Level: command.Speaks}})
+	m.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Explicit: true, Volumes: []model.VolumeMount{{Name: "db", Path: "/data"}}, Backup: freezing})
+	m.Run("db.1", "/test/db", "agent")
+	m.Must(&command.PutVolume{Volume: model.Volume{Name: "away", Primary: "gone"}}) // no backup is complete
+	try := func(name string, at Place, exit, named int) {
+		m.Exec = func(context.Context, *model.Task, uint64, []string, io.Writer) (int, error) { return exit, nil }
+		_, _ = m.Create(t.Context(), at, 0, quiet)
+		if c := slices.Collect(state.Clusters.All(m.Cluster.Store.Snapshot()))[0]; strings.Count(c.BackupFailed, stillFrozen("/test/db")) != named {
+			t.Errorf("%s: the doctor says %q", name, c.BackupFailed)
+		}
+	}
+	try("the command fails", at, 1, 1)
+	try("again", at, 1, 1)
+	try("no repository", Place{Repository: "/not/mounted", Password: "correct horse"}, 0, 1)
+	m.Observe("db.1", model.TaskKilled, nil)
+	try("no instance", at, 0, 1)
+	m.Run("db.2", "/test/db", "agent")
+	try("the command succeeds", at, 0, 0)
+}
