@@ -172,7 +172,7 @@ func (n *Node) openLevels(context.Context) error {
 func (n *Node) openHashes(context.Context) error {
 	n.rpc.HandleFunc("GET "+statecheck.PathHash, func(w http.ResponseWriter, r *http.Request) {
 		if n.partly() {
-			http.Error(w, "this node has only a part of the state", http.StatusNotFound)
+			http.Error(w, statecheck.ErrPartly.Error(), http.StatusNotFound)
 			return
 		}
 		n.hashes.ServeHTTP(w, r)

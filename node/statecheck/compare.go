@@ -5,6 +5,7 @@ package statecheck
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -69,11 +70,12 @@ func (c *Checker) Compare(ctx context.Context) (api.StateCheck, error) {
 	}
 	out := api.StateCheck{Index: res.Index}
 	snap := c.Store.Snapshot()
-	hashes, err := c.collect(ctx, snap, res.Index)
+	hashes, partly, err := c.collect(ctx, snap, res.Index)
 	if err != nil {
 		return out, err
 	}
-	out.Nodes, out.Diverged = len(hashes), findDiverged(snap, c.Self, hashes, known)
+	open := slices.DeleteFunc(slices.Clone(known), func(d model.Divergence) bool { return partly[d.Node] }) // they are never compared again
+	out.Nodes, out.Diverged = len(hashes), findDiverged(snap, c.Self, hashes, open)
 	for _, d := range out.Diverged {
 		c.Log.Error("a node's state differs from that of the other masters, though all have applied the same log", "node", d.Name, "index", res.Index, "tables", d.Tables)
 	}
@@ -92,16 +94,17 @@ func diverged(s *state.Snapshot) []model.Divergence {
 }
 
 // collect gets the hash at index from all ready nodes. Nodes that do not answer
-// are left out.
-func (c *Checker) collect(ctx context.Context, snap *state.Snapshot, index uint64) (map[string]state.Hash, error) {
+// are left out; partly has those that hold only a part of the state.
+func (c *Checker) collect(ctx context.Context, snap *state.Snapshot, index uint64) (_ map[string]state.Hash, partly map[string]bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*hashWait)
 	defer cancel()
 	own, err := c.Hashes.at(ctx, index)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	var mu sync.Mutex
 	out := map[string]state.Hash{c.Self: own}
+	partly = map[string]bool{}
 	var wg sync.WaitGroup
 	slots := make(chan struct{}, compareSlots)
 	for n := range state.Nodes.All(snap) {
@@ -112,17 +115,18 @@ func (c *Checker) collect(ctx context.Context, snap *state.Snapshot, index uint6
 		wg.Go(func() {
 			defer func() { <-slots }()
 			hash, err := askHash(ctx, c.Client, wire.WithPort(n.Addr), index)
+			mu.Lock()
+			defer mu.Unlock()
 			if err != nil {
+				partly[n.ID] = errors.Is(err, ErrPartly)
 				c.Log.Debug("a node has not sent its state's hash", "node", n.Name, "err", err)
 				return
 			}
-			mu.Lock()
-			defer mu.Unlock()
 			out[n.ID] = hash
 		})
 	}
 	wg.Wait()
-	return out, nil
+	return out, partly, nil
 }
 
 // findDiverged returns the nodes that differ from the majority of the masters, or, if

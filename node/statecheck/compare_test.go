@@ -22,6 +22,7 @@ type replicas struct {
 	t     *testing.T
 	index uint64
 	nodes map[string]*replica
+	part  string // an agent that holds only a part of the state
 }
 
 type replica struct {
@@ -81,6 +82,11 @@ func (r *replicas) Propose(_ context.Context, c command.Command) (command.Result
 
 // RoundTrip passes a request to the node whose id is the host name.
 func (r *replicas) RoundTrip(req *http.Request) (*http.Response, error) {
+	if req.URL.Hostname() == r.part {
+		w := httptest.NewRecorder()
+		http.Error(w, "this node has only a part of the state", http.StatusNotFound) // as all releases answer
+		return w.Result(), nil
+	}
 	one := r.nodes[req.URL.Hostname()]
 	if one == nil {
 		return nil, fmt.Errorf("no route to %s", req.URL.Host)
@@ -221,5 +227,20 @@ func TestKnownDifferenceStaysWhileAMasterIsAway(t *testing.T) {
 		if found, _ := r.compare(leader); !slices.Equal(found, []string{"m2: kv"}) {
 			t.Errorf("without %s, %s finds %v", away, leader, found)
 		}
+	}
+}
+
+// The cluster has grown. Such an agent is never compared again, so nothing else would end the doctor's error.
+func TestDifferenceEndsWhenAnAgentHoldsOnlyAPart(t *testing.T) {
+	r := newReplicas(t)
+	r.corrupt("a1")
+	r.compare("m1")
+	delete(r.nodes, "a1")
+	if found, _ := r.compare("m1"); !slices.Equal(found, []string{"a1: kv"}) {
+		t.Errorf("while it is away: %v", found)
+	}
+	r.part = "a1"
+	if found, _ := r.compare("m1"); found != nil || Findings(r.nodes["m1"].store.Snapshot()) != nil {
+		t.Errorf("with a part of the state: %v", found)
 	}
 }

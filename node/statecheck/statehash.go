@@ -1,8 +1,10 @@
 package statecheck
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -17,6 +19,9 @@ import (
 // PathHash is where every node returns the hashes of its state: GET
 // PathHash?index=N.
 const PathHash = "/rpc/statehash"
+
+// ErrPartly is the answer there of an agent of a large cluster. Its text is the same in all releases.
+var ErrPartly = errors.New("this node has only a part of the state")
 
 const (
 	hashesKept = 8 // checkpoints; a slow node may still be asked for an older one
@@ -158,6 +163,9 @@ func askHash(ctx context.Context, client *http.Client, addr string, index uint64
 	body, err := io.ReadAll(io.LimitReader(resp.Body, maxHash))
 	if err != nil {
 		return out, err
+	}
+	if string(bytes.TrimSpace(body)) == ErrPartly.Error() {
+		return out, ErrPartly
 	}
 	if resp.StatusCode != http.StatusOK {
 		return out, fmt.Errorf("%s: %s", resp.Status, body)
