@@ -22,7 +22,8 @@ const differs = "TestPOSIX/(rename_directories|append_from_two_hosts|^attributes
 func (t *test) kernelClient(ctx context.Context, g *guest) error {
 	out, err := g.run(ctx, "cd /tmp && APPLIANCE_TEST_KERNEL_CLIENT=1 CI=true /vagrant/bin/mount.test -test.v -test.timeout 15m -test.parallel 1 -test.run '^("+tests+")$' -test.skip '"+differs+"'")
 	if err != nil {
-		return fmt.Errorf("tests of the kernel's NFS client: %w", err)
+		log := t.file("kernel-client.log") // the error has only its end
+		return errors.Join(fmt.Errorf("tests of the kernel's NFS client, see %s: %w", log, err), os.WriteFile(log, []byte(out), 0o644))
 	}
 	t.say("%s: the kernel's NFS client passes %d tests of locks, SQLite, restarts and fencing", g.name, strings.Count(out, "--- PASS"))
 	return nil
