@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -258,6 +259,19 @@ func exclusive(t *testing.T, a, b string) {
 		wg.Wait()
 		if won.Load() != 1 {
 			t.Fatalf("%d winners", won.Load())
+		}
+	}
+	runtime.LockOSThread() // the kernel's client uses one verifier for all that a thread creates in a tick
+	defer runtime.UnlockOSThread()
+	for i := range 200 {
+		for _, want := range []error{nil, unix.EEXIST} {
+			fd, err := unix.Open(fmt.Sprintf("%s/again%d", a, i), unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o600)
+			if err == nil {
+				defer unix.Close(fd)
+			}
+			if err != want {
+				t.Fatalf("file %d: got %v, want %v", i, err, want)
+			}
 		}
 	}
 }

@@ -107,6 +107,9 @@ func opOpen(c *compound) proto.Status {
 	sid.Encode(c.e)
 	c.changeInfo(before, max(before, c.wait))
 	c.e.U32(proto.ResultLocktypePosix | proto.ResultPreserveUnlink)
+	if a.how >= proto.Exclusive {
+		a.set.Mask.Set(proto.AttrAtime) // see repeats
+	}
 	a.set.Mask.Encode(c.e)
 	c.noDelegation(a.want)
 	c.cur, c.sid = file.Ino, sid
@@ -198,10 +201,17 @@ func (c *compound) openName(d store.Attr, a openArgs) (f store.Attr, created boo
 		return f, false, c.fail(err)
 	case a.how == proto.Guarded:
 		return f, false, proto.ErrExist
-	case a.how >= proto.Exclusive && (f.Verf != a.verf || f.Kind != proto.Reg):
+	case a.how >= proto.Exclusive && !a.repeats(f):
 		return f, false, proto.ErrExist
 	}
 	return f, a.how >= proto.Exclusive, proto.OK // a repeated exclusive create
+}
+
+// repeats reports whether an exclusive create is the one that has made the file. Linux has one verifier for all that a thread
+// creates in a tick of its clock. So the reply says that the access time holds the verifier: the client then sets that
+// time before open(2) returns (RFC 8881 section 18.16.3), and the verifier counts no more.
+func (a openArgs) repeats(f store.Attr) bool {
+	return f.Kind == proto.Reg && f.Verf == a.verf && (f.Atime == f.Btime || a.set.Mask.Has(proto.AttrAtimeSet))
 }
 
 // truncates reports whether the request sets the size of an existing file to zero (UNCHECKED4, RFC

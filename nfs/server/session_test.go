@@ -153,19 +153,24 @@ func open(name string, access uint32) func(*xdr.Encoder) {
 
 func openWith(name string, access uint32, set proto.SetAttr) func(*xdr.Encoder) {
 	return func(e *xdr.Encoder) {
-		e.U32(proto.OpPutrootfh)
-		e.U32(proto.OpOpen)
-		e.U32(0)
-		e.U32(access)
-		e.U32(0)
-		e.U64(0)
-		e.String("owner")
-		e.U32(1)
+		beginOpen(e, access)
 		e.U32(proto.Unchecked)
 		set.Encode(e)
 		e.U32(proto.ClaimNull)
 		e.String(name)
 	}
+}
+
+// beginOpen encodes an OPEN that creates a file in the root, up to how it does that.
+func beginOpen(e *xdr.Encoder, access uint32) {
+	e.U32(proto.OpPutrootfh)
+	e.U32(proto.OpOpen)
+	e.U32(0)
+	e.U32(access)
+	e.U32(0)
+	e.U64(0)
+	e.String("owner")
+	e.U32(1)
 }
 
 func TestOpenAfterReclaimComplete(t *testing.T) {
@@ -276,6 +281,37 @@ func TestMoveOfADirectoryNeedsWritePermission(t *testing.T) {
 			t.Errorf("%s to /%s: %v", c.name, c.to, st)
 		}
 	}
+}
+
+// Linux repeats a verifier in a later call of the same thread. Before that it sets the times that the reply has named.
+func TestVerifierCountsUntilTheClientHasTheReply(t *testing.T) {
+	w := wireForAll(t)
+	create := func(want proto.Status) (named proto.Bitmap) {
+		t.Helper()
+		st, d := w.call(2, func(e *xdr.Encoder) {
+			beginOpen(e, proto.AccessWrite)
+			e.U32(proto.Exclusive1)
+			e.U64(4711)
+			mode(0o600).Encode(e)
+			e.U32(proto.ClaimNull)
+			e.String("f")
+		})
+		if st != want {
+			t.Fatalf("got %v, want %v", st, want)
+		}
+		d.Fixed(3*8 + 36 + 16 + 20 + 4) // three operations with their status, the result of SEQUENCE, the stateid, change_info4 and the flags
+		named, _ = proto.DecodeBitmap(d)
+		return named
+	}
+	create(proto.OK)
+	if named := create(proto.OK); named != proto.Bits(proto.AttrMode, proto.AttrAtime) {
+		t.Errorf("the reply names %v", named)
+	}
+	f, _, err := w.x.vol.Lookup(store.Root, "f")
+	must(t, err)
+	_, err = w.x.vol.SetAttr(f.Ino, proto.SetAttr{Mask: proto.Bits(proto.AttrAtimeSet), AtimeNow: true}, store.Origin{})
+	must(t, err)
+	create(proto.ErrExist)
 }
 
 // The kernel's client leaves it to the server to clear setuid bits.
