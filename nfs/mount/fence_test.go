@@ -90,6 +90,12 @@ func TestMountOfAFencedHost(t *testing.T) {
 	if b, err := os.ReadFile(filepath.Join(specs["two"].Target, "file")); err != nil || string(b) != "first" {
 		t.Errorf("the second host reads %q, %v", b, err)
 	}
+	if st, _ := read(specs["one"].stateFile()); st.Kind == KindFUSE {
+		st.awaitExit(t.Context()) // it leaves an ordinary directory
+		if specs["one"].Save(t.Context()) == nil {
+			t.Error("the first host says that it has saved its changes")
+		}
+	}
 
 	host.Store("one")
 	for end := time.Now().Add(5 * time.Second); ; time.Sleep(10 * time.Millisecond) { // until the fenced client has ended

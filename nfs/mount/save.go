@@ -2,6 +2,7 @@ package mount
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"time"
 
@@ -40,8 +41,11 @@ func save(ctx context.Context, target string) error {
 	}
 	defer unix.Close(fd)
 	for id := rand.Int(); ctx.Err() == nil; {
-		if err := unix.IoctlSetInt(fd, saveCommand, id); err == unix.ENOTTY { // the process of an older release
-			return nil
+		if err := unix.IoctlSetInt(fd, saveCommand, id); err == unix.ENOTTY {
+			if !mounted(target) { // a fenced mount has removed itself
+				return errors.New("its mount on this node has ended")
+			}
+			return nil // the process of an older release
 		} else if err != unix.EINTR {
 			return err
 		}

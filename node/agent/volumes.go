@@ -44,9 +44,21 @@ func (w *worker) saveVolumes(ctx context.Context) {
 }
 
 // Save makes the changes durable that only this node has of the volumes of a task. spec is that of its release. It waits for
-// their servers as long as the end of a task does.
+// their servers as long as the end of a task does. It fails if the task has lost a mount, and so the changes that only this had.
 func (a *Agent) Save(ctx context.Context, t *model.Task, spec *model.AppSpec) error {
-	return a.save(ctx, t, spec, func(string) {})
+	if err := a.save(ctx, t, spec, func(string) {}); err != nil {
+		return err
+	}
+	for _, c := range a.claims(t, spec) {
+		if a.cfg.Volumes == nil || c.ReadOnly {
+			continue
+		}
+		st, _ := a.cfg.Runtime.Inspect(ctx, containerID(t.ID)) // a container that has ended has no mounts to compare
+		if a.cfg.Volumes.MountLost(c.Volume, st.Pid) {
+			return fmt.Errorf("volume %s: the process that mounts it on this node has ended", c.Volume)
+		}
+	}
+	return nil
 }
 
 // save calls slow for each volume that takes longer than slowSave.
