@@ -161,7 +161,7 @@ vm-binaries: build
 vm-test: vm-binaries ## boot Debian in virtual machines: systemd, provisioning, backups at fixed times, the kernel's NFS client (root; about 15 minutes)
 	$(ROOT) bin/vm-test test bin/vm-disks
 
-bench-kernel: vm-binaries ## compare a volume with NFS-Ganesha, both mounted by the kernel of a virtual machine (root; 18 to 35 minutes)
+bench-kernel: vm-binaries ## compare a volume with NFS-Ganesha, both mounted by the kernel of a virtual machine (root; 10 to 35 minutes)
 	$(call install,$(BENCH_DEPS))
 	cd bin/vm && npm pack --silent lodash@4.17.21
 	$(ROOT) bin/vm-test bench bin/vm-bench-disks
