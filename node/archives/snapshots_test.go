@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -97,13 +98,17 @@ func TestMasterThatIsBehindSavesNoSnapshot(t *testing.T) {
 		newest := c.Store.Index() + 1
 		a := New(Config{Node: node, Store: c.Store, Term: func() uint64 { return 1 }, Log: slog.New(slog.DiscardHandler),
 			Sync: func(ctx context.Context) error { return c.Store.WaitIndex(ctx, newest) }})
-		go func() { _ = a.snapshots.Run(t.Context()) }()
+		var running sync.WaitGroup
+		running.Go(func() { _ = a.snapshots.Run(t.Context()) })
+		t.Cleanup(running.Wait) // before its directory is removed
 		time.Sleep(time.Hour)
+		synctest.Wait() // it wakes at the same instant
 		if at, index := Newest(node.Dir(config.SnapshotDir)); !at.IsZero() {
 			t.Errorf("it has saved entry %d of %d", index, newest)
 		}
 		c.Must(&command.KVTxn{Ops: []command.KVOp{{Verb: "set", Key: "a"}}})
 		time.Sleep(2 * snapshotLook)
+		synctest.Wait()
 		if at, index := Newest(node.Dir(config.SnapshotDir)); index != newest || time.Since(at) > 3*snapshotLook {
 			t.Errorf("after it has caught up: entry %d of %d, from %s", index, newest, at)
 		}
