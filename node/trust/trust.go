@@ -252,12 +252,10 @@ func (k *Keeper) prune(ctx context.Context, t *model.Trust) error {
 	if err != nil || !slices.Contains(ids, t.CA.Active) {
 		return err
 	}
-	if err := k.dir.RemoveOldCAKey(); err != nil {
-		return err
-	}
+	err = k.dir.RemoveOldCAKey()
 	old := slices.DeleteFunc(ids, func(id string) bool { return len(id) != 2*len(pki.Digest{}) || t.CA.Has(id) })
 	if len(old) == 0 || !k.isCurrent(ctx, t) {
-		return nil
+		return err
 	}
 	k.ca.forget(t.CA.Has)
 	k.mu.Lock()

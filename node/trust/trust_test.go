@@ -133,6 +133,14 @@ func (w *testCluster) start(cfg config.Config, store *state.Store) *testNode {
 	return r
 }
 
+// lead does the leader's work until the test ends, and ends before the node's
+// directory is removed.
+func (r *testNode) lead() {
+	var leader sync.WaitGroup
+	leader.Go(func() { r.Lead(r.cluster.t.Context()) })
+	r.cluster.t.Cleanup(leader.Wait)
+}
+
 // dial opens a new connection.
 func (r *testNode) dial(addr string) error {
 	ctx, cancel := context.WithTimeout(r.cluster.t.Context(), 5*time.Second)
@@ -268,7 +276,7 @@ func TestRotationOverTheWire(t *testing.T) {
 	w.until("every node switches to the new keys", func() bool { return w.trust().CA.Phase == model.PhaseSwitch })
 	stopLeading() // the other master takes over
 	leaders.Wait()
-	leaders.Go(func() { mm2.Lead(t.Context()) })
+	mm2.lead()
 
 	// An old token still works, though the masters' own certificates are from
 	// the new CA.
@@ -433,6 +441,29 @@ func TestOnlyMastersGetKeys(t *testing.T) {
 	}
 }
 
+func TestDamagedFirstKeyKeepsNoLaterOne(t *testing.T) {
+	w, mm1 := newTestCluster(t)
+	rotate := func() {
+		old := w.trust().CA.Active
+		w.Must(&command.RotateKey{Ring: model.RingCA, Step: command.StepBegin, At: time.Now()})
+		w.until("the old key is gone", func() bool {
+			_ = mm1.step(t.Context(), w.Store.Snapshot(), map[string]time.Time{}, time.Now())
+			ids, err := mm1.dir.KeyIDs()
+			return err == nil && !slices.Contains(ids, old)
+		})
+	}
+	rotate()
+	first := filepath.Join(string(mm1.dir), "ca.key")
+	w.until("its file is gone", func() bool {
+		_, err := os.Stat(first)
+		return err != nil
+	})
+	if err := os.WriteFile(first, []byte("damaged"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	rotate()
+}
+
 func TestLostNextKeyIsReplaced(t *testing.T) {
 	w, mm1 := newTestCluster(t)
 	first := w.trust().CA.Active
@@ -503,7 +534,7 @@ func TestSecretsReachOnlyTheirTask(t *testing.T) {
 	// Another seal key does not change the values.
 	first := w.trust().Seal.Active
 	w.Must(&command.RotateKey{Ring: model.RingSeal, Step: command.StepBegin, At: now})
-	go mm1.Lead(t.Context())
+	mm1.lead()
 	w.until("the seal key is rotated", w.rotated(model.RingSeal, first))
 	if again, err := nodes["ms1"].Secrets.Fetch(t.Context(), "test_web.1"); err != nil || string(again["db"]) != plain+" test" {
 		t.Errorf("%q: %v", again, err)
@@ -560,7 +591,7 @@ func TestSecretsOfASnapshotFromBeforeARotationAreReadable(t *testing.T) {
 		w.Must(&command.RotateKey{Ring: model.RingSeal, Step: command.StepBegin, At: time.Now()})
 		w.until("the seal key is rotated", w.rotated(model.RingSeal, before))
 	}
-	go mm1.Lead(t.Context())
+	mm1.lead()
 	rotate()
 	w.Must(&command.StageRestore{ID: "r", Data: file.Bytes()})
 	w.Must(&command.EndRestore{ID: "r", Commit: true, At: time.Now()})
@@ -618,7 +649,7 @@ func TestKeyOfSecretsThatOneMasterHasReachesTheLeader(t *testing.T) {
 	}
 	w.Must(&command.PutSecret{Secret: *secret})
 	w.start(cfg, w.Store)
-	go mm1.Lead(t.Context())
+	mm1.lead()
 	stored := func() *model.Secret { return state.Secrets.Get(w.Store.Snapshot(), secret.ID()) }
 	w.until("the secret has the cluster's key", func() bool { return stored().Key == w.trust().Seal.Active })
 	if got, err := mm1.Secrets.Open(stored()); err != nil || string(got) != "as it was" {
