@@ -806,7 +806,7 @@ func TestPortWaitsForKeys(t *testing.T) {
 }
 
 // looker returns a cluster without a running leader, and the orders of one that looks on demand.
-func looker(t *testing.T, trust *model.Trust) (*cluster, func()) {
+func looker(t *testing.T, trust *model.Trust) (w *cluster, look func(allowed ...model.Code)) {
 	t.Helper()
 	key, err := pki.NewSealKey(rand.Reader)
 	if err != nil {
@@ -822,9 +822,9 @@ func looker(t *testing.T, trust *model.Trust) (*cluster, func()) {
 		chain, err := ca.IssueHost(rand.Reader, time.Now(), key, host)
 		return chain, ca.Digest().String(), err
 	}}
-	return &cluster{Cluster: c, t: t}, func() {
+	return &cluster{Cluster: c, t: t}, func(allowed ...model.Code) {
 		t.Helper()
-		if _, err := o.look(t.Context(), c.Store.Snapshot(), time.Now(), &sync.WaitGroup{}); err != nil {
+		if _, err := o.look(t.Context(), c.Store.Snapshot(), time.Now(), &sync.WaitGroup{}); err != nil && !slices.Contains(allowed, model.CodeOf(err)) {
 			t.Fatal(err)
 		}
 	}
@@ -872,6 +872,20 @@ func TestCertificatesOfRemovedAppsMakeRoom(t *testing.T) {
 	look()
 	if w.row("app-test") == nil {
 		t.Error("a new app gets no certificate")
+	}
+}
+
+func TestNameWithoutRoomHoldsUpNoRenewal(t *testing.T) {
+	w, look := looker(t, nil)
+	for i := range model.MaxCertificates - 1 {
+		put(w.Cluster, fmt.Sprintf("added-%d.example.com", i), model.CertAdded)
+	}
+	old := model.Certificate{Name: "m-test", Source: model.CertCluster, Chain: []byte("x"), Version: 1, From: time.Now().Add(-time.Hour), To: time.Now()}
+	w.Must(&command.PutCertificate{Certificate: old, Key: model.Secret{Name: model.CertSecret(old.Name), Version: 1, Key: "k", Wrapped: []byte("x")}})
+	w.deploy("/test/shop", "a-test", old.Name, "z-test")
+	look(model.CodeExhausted)
+	if c := w.row(old.Name); c.Version != 2 {
+		t.Errorf("it ends at %s", c.To)
 	}
 }
 

@@ -155,8 +155,8 @@ func (o *Orders) look(ctx context.Context, snap *state.Snapshot, now time.Time, 
 		asked := c != nil && c.Order != nil && c.Order.Asked
 		if c == nil || c.Source == model.CertACME && len(issuers) == 0 && now.After(c.To) ||
 			c.Source == model.CertCluster && (now.After(c.RenewAt()) || c.Issuer != signer(cluster, c) || asked && len(issuers) == 0) {
-			if failed != nil {
-				continue // the others would fail for the same reason
+			if failed != nil && (c == nil || model.CodeOf(failed) != model.CodeExhausted) {
+				continue // it would fail for the same reason; but a renewal needs no room
 			}
 			if err := o.sign(ctx, host, c); err != nil {
 				failed = fmt.Errorf("%s: %w", host, err)
