@@ -3,6 +3,7 @@ package config
 import (
 	"os"
 	"path/filepath"
+	"time"
 
 	"appliance/node/doctor"
 	"appliance/raft/model"
@@ -35,16 +36,19 @@ func StartSpace(dir string) error {
 }
 
 // LockData makes this process the only node on a data directory. The lock ends
-// with the process.
+// with the process. It waits up to 0.2 s for another holder, which may be Set.
 func LockData(dir string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		f.Close()
-		return nil, model.Errorf(model.CodeConflict, "another appliance runs on this machine").
-			Because("it uses %s", dir).Try("see what it does: appliance status; to restart it: systemctl restart appliance")
+	for range 10 {
+		if unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil {
+			return f, nil
+		}
+		time.Sleep(20 * time.Millisecond)
 	}
-	return f, nil
+	f.Close()
+	return nil, model.Errorf(model.CodeConflict, "another appliance runs on this machine").
+		Because("it uses %s", dir).Try("see what it does: appliance status; to restart it: systemctl restart appliance")
 }
