@@ -29,11 +29,11 @@ func GetAligned(n int) (*Aligned, error) {
 	}
 	a, ok := pool.Get().(*Aligned)
 	if !ok {
-		mapped, err := unix.Mmap(-1, 0, 2*size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+		b, mapped, err := Map(size, size)
 		if err != nil {
 			return nil, err
 		}
-		a = &Aligned{mapped[-uintptr(unsafe.Pointer(&mapped[0]))%uintptr(size):][:size:size], pool}
+		a = &Aligned{b, pool}
 		if size == MaxAligned {
 			_ = unix.Madvise(a.B, unix.MADV_HUGEPAGE) // small pages are only slower
 		}
@@ -45,3 +45,12 @@ func GetAligned(n int) (*Aligned, error) {
 
 // Free gives the memory to a later GetAligned.
 func (a *Aligned) Free() { a.pool.Put(a) }
+
+// Map returns n bytes outside of the heap, whose address is a multiple of align, a power of two. The caller owns the mapping
+// that contains them, and frees it with unix.Munmap. An error is that of mmap(2).
+func Map(n, align int) (b, mapping []byte, err error) {
+	if mapping, err = unix.Mmap(-1, 0, n+align, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE); err != nil {
+		return nil, nil, err
+	}
+	return mapping[-uintptr(unsafe.Pointer(&mapping[0]))%uintptr(align):][:n:n], mapping, nil
+}

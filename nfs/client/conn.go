@@ -118,7 +118,7 @@ func (cn *conn) send(o *ops) {
 	cn.wmu.Lock()
 	defer cn.wmu.Unlock()
 	cn.c.SetWriteDeadline(time.Now().Add(replyTimeout))
-	if cn.c.WriteAll(o.packet()) != nil {
+	if cn.c.WriteLending(o.packet(), isInserted) != nil {
 		cn.close()
 	}
 	if o.sent != nil {
@@ -197,6 +197,7 @@ func (c *Client) use(nc net.Conn) bool {
 		nc.Close()
 		return false
 	}
+	c.ring.expose()
 	cn := &conn{c: rawio.NewConn(nc), wait: map[uint32]pendingCall{}, dead: make(chan struct{})}
 	c.conn = cn
 	c.wg.Go(cn.read)

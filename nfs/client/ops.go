@@ -41,6 +41,9 @@ func (o *ops) packet() net.Buffers {
 	return net.Buffers{o.e.B}
 }
 
+// isInserted reports whether a part of a packet is data of the ring.
+func isInserted(part int) bool { return part%2 == 1 }
+
 // newOps starts a COMPOUND; with s nil it has no SEQUENCE.
 func (c *Client) newOps(s *slot, build func(*ops)) *ops {
 	o := &ops{xid: c.xid.Add(1), seq: s != nil}
@@ -61,7 +64,7 @@ func (c *Client) newOps(s *slot, build func(*ops)) *ops {
 	return o
 }
 
-// insert puts data after what is encoded, without a copy, and pads it to four bytes.
+// insert puts data of the ring after what is encoded, without a copy, and pads it to four bytes.
 func (o *ops) insert(data []byte) {
 	if len(data) < 1<<10 {
 		o.e.B = append(o.e.B, data...)

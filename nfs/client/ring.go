@@ -1,21 +1,37 @@
 package client
 
-import "golang.org/x/sys/unix"
+import (
+	"sync/atomic"
+
+	"appliance/nfs/buffer"
+
+	"golang.org/x/sys/unix"
+)
+
+// ringChunk is the bytes of a ring that are used again together: a huge page.
+const ringChunk = ringSize / 32
 
 // ring has the data of writes that are not durable. It is outside of the Go heap, because the garbage collector
-// would run all the time while a large file is written. Data is released in the order in which it was added. Not
-// safe for concurrent use.
+// would run all the time while a large file is written. Data is released in the order in which it was added. Only
+// expose is safe for concurrent use.
 type ring struct {
-	buf        []byte
+	mapped     []byte
+	buf        []byte // the part of it that begins with a huge page
 	head, tail uint64 // positions since the beginning of time
 	used       bool   // since the last clean
+
+	exposed atomic.Uint32 // a bit for each chunk that needs new pages, see expose
 }
+
+// expose must be called before a new connection is used. The socket of the last one may still have pages of the ring,
+// whose data is then released after a reply on the new one. Its peer, such as a previous primary, must not get other data.
+func (r *ring) expose() { r.exposed.Store(1<<(ringSize/ringChunk) - 1) }
 
 // add returns a copy of data, and the position to release later; nil if there is no room. Data that is larger
 // than the ring never fits.
 func (r *ring) add(data []byte) (kept []byte, end uint64, err error) {
 	if r.buf == nil {
-		if r.buf, err = unix.Mmap(-1, 0, ringSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE); err != nil {
+		if r.buf, r.mapped, err = buffer.Map(ringSize, ringChunk); err != nil { // else new pages for a chunk would split huge ones
 			return nil, 0, err
 		}
 		// Huge pages take less time to get. Volumes that are written little need only the beginning.
@@ -26,8 +42,13 @@ func (r *ring) add(data []byte) (kept []byte, end uint64, err error) {
 	if at%size+n > size {
 		at += size - at%size
 	}
-	if at+n-r.tail > size {
+	if at+n-(r.tail-r.tail%ringChunk) > size {
 		return nil, 0, nil
+	}
+	for chunk := (at%size + ringChunk - 1) / ringChunk; chunk*ringChunk < at%size+n; chunk++ { // those that it begins
+		if bit := uint32(1) << chunk; r.exposed.And(^bit)&bit != 0 {
+			_ = unix.Madvise(r.buf[chunk*ringChunk:][:ringChunk], unix.MADV_DONTNEED) // fails only for locked memory
+		}
 	}
 	r.head, r.used = at+n, true
 	kept = r.buf[at%size:][:n:n]

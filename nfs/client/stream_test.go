@@ -18,7 +18,7 @@ import (
 func withFiles(t *testing.T) (d *delegation, files []*File) {
 	d = newDelegation(t)
 	d.used, d.filled = map[store.Ino]*space{}, make(chan struct{}, 1)
-	t.Cleanup(func() { d.c.cancel(); _ = unix.Munmap(d.data.buf) })
+	t.Cleanup(func() { d.c.cancel(); _ = unix.Munmap(d.data.mapped) })
 	for _, name := range []string{"a", "b"} {
 		a, _, err := d.tree.Open(store.Root, name, store.Record{}, true)
 		if err != nil {
