@@ -40,7 +40,7 @@ func remake(t *testing.T, dir string, wrap func(io.Reader) io.Reader) error {
 	defer own.Close()
 	sender.Go(func() {
 		defer primary.Close()
-		if _, err := readHaving(primary); err == nil && sendAll(primary, store.Receiver{}, v, []byte("{}"), true) == nil {
+		if _, err := readHaving(primary); err == nil && sendAll(primary, store.Receiver{}, v, []byte("{}"), true, func(int) {}) == nil {
 			readNumber(primary)
 		}
 	})

@@ -43,6 +43,8 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 	if err != nil {
 		return err
 	}
+	pace := p.beginPace()
+	defer pace.end()
 	at, l := have.at.LSN, newLink(node, c, have.at.LSN)
 	if hold == nil {
 		l.acked = 0 // until the copy says what it has on disk
@@ -55,45 +57,60 @@ func (p *Primary) copyTo(ctx context.Context, node string) error {
 			return errors.New("the log was just deleted, or is damaged")
 		}
 		p.Log.Info("making a new copy of a volume", "node", node)
-		if err = sendAll(c, store.Receiver{Node: node, Dense: p.Dense != nil && p.Dense()}, v, file, p.Compare != nil && p.Compare()); err == nil {
+		to := store.Receiver{Node: node, Dense: p.Dense != nil && p.Dense()}
+		if err = sendAll(c, to, v, file, p.Compare != nil && p.Compare(), pace.sent); err == nil {
 			err = p.readAnswer(l) // it reads no records before it has synced all files; nobody else has the link yet
 		}
 		if err != nil {
 			hold.Release()
 			return err
 		}
+		at = max(at, l.acked) // it got the log of the meantime, too
 	}
 	defer hold.Release()
 	acks := make(chan error, 1)
 	go func() { acks <- p.acks(l) }()
 	defer func() { c.Close(); <-acks }()
-	var sent int // bytes
-	send := func(frames []byte, last uint64) error {
-		sent += len(frames)
-		message := encodeRecords(frames)
-		defer buffer.Free(message)
-		return p.send(l, message)
+	if at, err = p.sendOld(l, hold, pace, at); err != nil {
+		return err
 	}
-	for ; ; sent = 0 { // until little is missing; writers do not wait for this
-		to := max(at, p.complete())
-		if err := v.ReadLog(at, to, send); err != nil {
-			return err
-		}
-		missed := to - at
-		if at = to; missed < nearly || sent < nearlyBytes {
-			break
-		}
-	}
+	pace.end()
 	var counting sync.WaitGroup
 	defer counting.Wait()
 	from := p.join(l)
 	defer p.leave(l)
-	if err := v.ReadLog(at, from, send); err != nil {
+	if err := v.ReadLog(at, from, func(frames []byte, _ uint64) error { return p.sendFrames(l, frames) }); err != nil {
 		return err
 	}
 	hold.Release()
 	counting.Go(func() { p.keepCounted(ctx, l) })
 	return p.sendNew(l)
+}
+
+// sendOld sends the log after an LSN until little is missing, and returns the LSN up to which it has sent it. The hold
+// follows the copy's answers.
+func (p *Primary) sendOld(l *link, hold *store.Hold, pace *pace, at uint64) (uint64, error) {
+	for {
+		to, sent := max(at, p.complete()), 0
+		err := p.volume.ReadLog(at, to, func(frames []byte, last uint64) error {
+			err := p.sendFrames(l, frames)
+			sent += len(frames)
+			pace.sent(len(frames))
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			hold.Advance(min(last, l.acked))
+			return err
+		})
+		if at = to; err != nil || sent < nearly {
+			return at, err
+		}
+	}
+}
+
+func (p *Primary) sendFrames(l *link, frames ...[]byte) error {
+	message := encodeRecords(frames...)
+	defer buffer.Free(message)
+	return p.send(l, message)
 }
 
 // greet returns what a copy has, and the hold of the log with which it can continue, or nil. The copy may have to replay its
@@ -191,9 +208,7 @@ func (p *Primary) sendFirst(l *link, queue []*batch) (n int, err error) {
 	if n < 2 {
 		return 1, p.send(l, queue[0].messages...)
 	}
-	message := encodeRecords(frames...)
-	defer buffer.Free(message)
-	return n, p.send(l, message)
+	return n, p.sendFrames(l, frames...)
 }
 
 // keepCounted has a copy count whenever it has caught up, until its link ends. sendNew goes on meanwhile: writes wait for
@@ -240,11 +255,14 @@ func (p *Primary) count(ctx context.Context, l *link) error {
 	return nil
 }
 
-// sendAll sends a new copy; if compare is true, only the data that the other side does not have.
-func sendAll(w io.ReadWriter, to store.Receiver, v *store.Volume, file []byte, compare bool) error {
+// sendAll sends a new copy; if compare is true, only the data that the other side does not have. It tells its
+// progress except in data files: to read those waits for the log, which so must not wait for a pace.
+func sendAll(w io.ReadWriter, to store.Receiver, v *store.Volume, file []byte, compare bool, told progress) error {
 	data := &comparer{to: w}
 	put := func(name string, size int64, r io.Reader) error {
-		if ino, off, ok := store.DataOf(name); ok && compare {
+		if ino, off, ok := store.DataOf(name); !ok {
+			r = io.TeeReader(r, told)
+		} else if compare {
 			return data.add(ino, off, off+uint64(size), r)
 		}
 		if err := data.flush(); err != nil {

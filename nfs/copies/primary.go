@@ -29,10 +29,9 @@ const (
 	maxQueued = 32 << 20
 	// atOnce is the most bytes that the empty buffer of a socket takes, unless the kernel is short of memory.
 	atOnce = 32 << 10
-	// A copy begins to get the new records when it has lacked less than nearly records, or nearlyBytes.
-	nearly      = 1000
-	nearlyBytes = maxQueued / 2
-	retryAfter  = 500 * time.Millisecond
+	// A copy begins to get the new records when it has lacked less than nearly bytes.
+	nearly     = maxQueued / 2
+	retryAfter = 500 * time.Millisecond
 	// replayTime is more than a copy needs to replay a full log. After that its disk may hang.
 	replayTime = time.Minute
 )
@@ -74,6 +73,7 @@ type Primary struct {
 	lost     map[string]bool               // copies whose connection has ended
 	heard    map[string]time.Time          // when the last message was sent that a copy has answered
 	acked    map[string]uint64             // LSN in that answer
+	paces    []*pace                       // of the copies that catch up
 	last     *batch                        // the newest one; all before are in the log's files
 	retrying bool                          // recordAgain runs
 
@@ -193,6 +193,7 @@ func (p *Primary) Ship(b store.Batch) (wait func() error) {
 		p.collect(direct)
 		p.mu.Lock()
 		defer p.mu.Unlock()
+		p.keepPace(began, b.Bytes)
 		p.letCatchUp(began, b.Last)
 		return p.await(began, func(node string) bool {
 			l := p.links[node]
@@ -204,21 +205,27 @@ func (p *Primary) Ship(b store.Batch) (wait func() error) {
 // letCatchUp waits a short time for copies that do not count yet, but answer quickly, until they have a record that was sent
 // at a time. Otherwise one that is slower than the primary would never count while apps write. Called with mu held.
 func (p *Primary) letCatchUp(sent time.Time, lsn uint64) {
-	patience := p.Late / 2
-	behind := func() bool {
+	p.waitWhile(sent, func() bool {
 		for node, l := range p.links {
-			if !p.counted[node] && !l.gone && l.acked < lsn && sent.Sub(p.heard[node]) < patience {
+			if !p.counted[node] && !l.gone && l.acked < lsn && sent.Sub(p.heard[node]) < p.patience() {
 				return true
 			}
 		}
 		return false
-	}
+	})
+}
+
+// patience is how long a batch may wait for copies that do not count.
+func (p *Primary) patience() time.Duration { return p.Late / 2 }
+
+// waitWhile holds up a batch that was sent at a time, until the end of patience. Called with mu held, as is behind.
+func (p *Primary) waitWhile(sent time.Time, behind func() bool) {
 	if !behind() {
 		return
 	}
-	end := time.AfterFunc(patience-time.Since(sent), p.wake)
+	end := time.AfterFunc(p.patience()-time.Since(sent), p.wake)
 	defer end.Stop()
-	for behind() && time.Since(sent) < patience {
+	for behind() && time.Since(sent) < p.patience() {
 		p.change.Wait()
 	}
 }

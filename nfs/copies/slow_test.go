@@ -1,8 +1,10 @@
 package copies
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"path/filepath"
 	"sync"
@@ -149,11 +151,11 @@ func TestSlowerCopyCatchesUpWithBusyWriters(t *testing.T) {
 // preceded calls a function before each write.
 type preceded struct {
 	net.Conn
-	by func()
+	by func(bytes int)
 }
 
 func (p preceded) Write(b []byte) (int, error) {
-	p.by()
+	p.by(len(b))
 	return p.Conn.Write(b)
 }
 
@@ -163,14 +165,14 @@ func TestCopyCatchesUpWithManySmallChanges(t *testing.T) {
 	p, write := c.writer(Config{Record: c.record("a")})
 	var rounds atomic.Int32
 	const endless = 30
-	change := func() {
+	change := func(int) {
 		p.mu.Lock()
 		joined := len(p.links) > 0
 		p.mu.Unlock()
 		if joined || rounds.Add(1) > endless {
 			return
 		}
-		for range nearly {
+		for range 1000 {
 			if _, err := p.volume.Write(store.Root+1, 0, []byte{1}, false, store.Origin{}); err != nil {
 				t.Error(err)
 			}
@@ -188,6 +190,142 @@ func TestCopyCatchesUpWithManySmallChanges(t *testing.T) {
 	}
 }
 
+// lagging makes a primary whose copy b connects when it lacks lag MiB: of the log, or all of a volume of that size if anew.
+// sending is called before each write to it. writeMiB overwrites 1 MiB in many records.
+func (c *cluster) lagging(lag int, anew bool, sending func(bytes int)) (p *Primary, writeMiB func()) {
+	p, write := c.writer(Config{Record: c.record("a")})
+	piece := bytes.Repeat([]byte{1}, 16<<10)
+	writeAt := func(off int) {
+		for at := off; at < off+1<<20; at += len(piece) {
+			if _, err := p.volume.Write(store.Root+1, uint64(at), piece, false, store.Origin{}); err != nil {
+				c.t.Error(err)
+			}
+		}
+		write(1)
+	}
+	hold := p.volume.Hold(p.volume.Position().LSN)
+	if !anew {
+		p.Want([]string{"b"})
+		c.complete(1)
+		for p.Want(nil); p.Copied(); {
+			write(1)
+		}
+	}
+	for i := range lag {
+		writeAt(i << 20)
+	}
+	p.Dial = func(ctx context.Context, node string) (net.Conn, error) {
+		conn, err := c.dial("a")(ctx, node)
+		return preceded{conn, func(bytes int) { hold.Release(); sending(bytes) }}, err
+	}
+	p.Want([]string{"b"})
+	return p, func() { writeAt(0) }
+}
+
+// An app writes four times as much as is sent to the copy, unless it is held back.
+func TestReturningCopyCatchesUpWithAFasterWriter(t *testing.T) {
+	const lag, endless = 32, 512 // MiB
+	for _, anew := range []bool{false, true} {
+		t.Run(fmt.Sprint("anew=", anew), func(t *testing.T) {
+			var sent atomic.Int64
+			turn := make(chan struct{})
+			p, write := newCluster(t).lagging(lag, anew, func(bytes int) {
+				after := sent.Add(int64(bytes))
+				for range 4 * (after>>20 - (after-int64(bytes))>>20) {
+					select {
+					case turn <- struct{}{}:
+					case <-time.After(20 * time.Millisecond):
+						return
+					}
+				}
+			})
+			var written int64
+			for began := time.Now(); !p.Copied(); {
+				select {
+				case <-turn:
+					write()
+					written++
+				case <-time.After(time.Millisecond):
+				}
+				if written > endless || time.Since(began) > 2*time.Minute {
+					t.Fatalf("it is not complete after %d MiB", written)
+				}
+			}
+			if most := (lag + written + 1) << 20 * 33 / 32; sent.Load() > most {
+				t.Errorf("%d MiB were sent, for %d MiB of data", sent.Load()>>20, lag+written)
+			}
+			t.Log(written, "MiB were written meanwhile")
+		})
+	}
+}
+
+// To read a data file may wait for the log. If the log waited for that progress, both would nearly stop.
+func TestDataFilesAreNoProgressForThePace(t *testing.T) {
+	const size = 1 << 20
+	p, write := newCluster(t).writer(Config{})
+	write(size)
+	var sent bytes.Buffer
+	told := 0
+	if err := sendAll(&sent, store.Receiver{}, p.volume, p.file, false, func(bytes int) { told += bytes }); err != nil {
+		t.Fatal(err)
+	}
+	if sent.Len() < size || told == 0 || told > sent.Len()-size {
+		t.Errorf("%d of %d bytes count, with a file of %d", told, sent.Len(), size)
+	}
+}
+
+// hanging is lagging for a copy that stops when it still lacks 8 MiB.
+func (c *cluster) hanging(lag int) (p *Primary, writeMiB func()) {
+	hung, sent := make(chan struct{}), 0
+	p, writeMiB = c.lagging(lag, false, func(bytes int) {
+		if sent += bytes; sent >= (lag-8)<<20 && sent-bytes < (lag-8)<<20 {
+			close(hung)
+			<-c.t.Context().Done()
+		}
+	})
+	<-hung
+	return p, writeMiB
+}
+
+// The wait of a batch is limited. In large ones an app would write more than a slow link takes.
+func TestBatchesAreSmallWhileACopyCatchesUp(t *testing.T) {
+	p, _ := newCluster(t).hanging(16)
+	for patience, small := range map[time.Duration]bool{time.Hour: true, time.Nanosecond: false} {
+		p.mu.Lock()
+		p.Late = 2 * patience
+		p.mu.Unlock()
+		if p.Pacing() != small {
+			t.Errorf("with a patience of %v, pacing is %v", patience, !small)
+		}
+		lsn, err := p.volume.Write(store.Root+1, 0, make([]byte, 1<<20), false, store.Origin{})
+		if err = errors.Join(err, p.volume.FlushLarge()); err != nil {
+			t.Fatal(err)
+		}
+		p.mu.Lock()
+		if small && p.last.last < lsn {
+			t.Error("the write waits for more")
+		}
+		p.mu.Unlock()
+	}
+}
+
+func TestCopyThatHangsWhileItCatchesUp(t *testing.T) {
+	const lag = 96 // MiB
+	p, write := newCluster(t).hanging(lag)
+	for n, began := 0, time.Now(); n < 2*lag; n++ {
+		if write(); time.Since(began) > time.Minute {
+			t.Fatal("writes wait for a silent copy")
+		}
+	}
+	for end := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+		if hold := p.volume.Hold(100); hold == nil {
+			break
+		} else if hold.Release(); time.Now().After(end) {
+			t.Fatal("the log that the copy has is kept")
+		}
+	}
+}
+
 // A primary that was killed may have records that its copies lack. When it is back, its replies show them, or say that a retry
 // was executed.
 func TestNoReplyBeforeCopiesHaveTheLogOfARestart(t *testing.T) {
@@ -201,7 +339,7 @@ func TestNoReplyBeforeCopiesHaveTheLogOfARestart(t *testing.T) {
 	lead := func(inSync ...string) *Primary {
 		p, err := Lead(Config{Record: c.record("a"), Late: time.Minute, Dial: func(ctx context.Context, node string) (net.Conn, error) {
 			conn, err := c.dial("a")(ctx, node)
-			return preceded{conn, func() { time.Sleep(20 * time.Millisecond) }}, err
+			return preceded{conn, func(int) { time.Sleep(20 * time.Millisecond) }}, err
 		}}, v, []byte("{}"), 1, inSync, time.Time{})
 		if err != nil {
 			t.Fatal(err)

@@ -300,15 +300,17 @@ func (c *conn) after(d *delegation, no uint32) proto.Status {
 
 func (c *conn) change(d *delegation, args *xdr.Decoder, e *xdr.Encoder, rec []byte) (proto.Status, error) {
 	first, sync := args.U32(), args.Bool()
-	n := args.Count(proto.MaxChanges, 4)
+	rs, err := decodeChanges(args) // before its turn: beside earlier ones, and while the processor has the data in its cache
 	if st := c.after(d, first); st != proto.OK {
 		return st, nil
 	}
-	err := c.execute(d, first, n, args)
+	if err == nil {
+		err = c.execute(d, first, rs)
+	}
 	lsn, end := d.lsn, c.x.vol.Position().LSN
 	var failed []store.Ino
 	for _, f := range d.failed { // also when the request is repeated
-		if f.no-first < uint32(n) {
+		if f.no-first < uint32(len(rs)) {
 			failed = append(failed, f.ino)
 		}
 	}
@@ -339,14 +341,21 @@ func (c *conn) change(d *delegation, args *xdr.Decoder, e *xdr.Encoder, rec []by
 	return proto.OK, nil
 }
 
-// execute executes those of n changes that are new. Called with d.mu held.
-func (c *conn) execute(d *delegation, first uint32, n int, args *xdr.Decoder) error {
-	var rs []*store.Record
-	for i := range n {
+func decodeChanges(args *xdr.Decoder) (rs []*store.Record, err error) {
+	for range args.Count(proto.MaxChanges, 4) {
 		r, err := store.DecodeRecord(args)
 		if err != nil {
-			return err
+			return nil, err
 		}
+		rs = append(rs, r)
+	}
+	return rs, nil
+}
+
+// execute executes those changes that are new. Called with d.mu held.
+func (c *conn) execute(d *delegation, first uint32, changes []*store.Record) error {
+	var rs []*store.Record
+	for i, r := range changes {
 		if no := first + uint32(i); int32(no-d.next) >= 0 { // else it is repeated after a broken connection
 			r.Origin = store.Origin{Session: d.id, Seq: no}
 			rs = append(rs, r)

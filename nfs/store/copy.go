@@ -183,11 +183,10 @@ func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err er
 	var raw [][]byte // their frames
 	var grows uint64 // bytes of those that need disk space
 	for len(frames) > 0 {
-		frame, err := firstFrame(frames)
-		if err != nil {
-			return 0, nil, fmt.Errorf("the primary has sent a damaged record: %w", err)
+		frame, record, err := firstRecord(frames)
+		if errors.Is(err, errTorn) {
+			err = fmt.Errorf("the primary has sent a damaged record: %w", err)
 		}
-		record, err := decodeRecord(frame[frameHead:])
 		if err != nil {
 			return 0, nil, err
 		}

@@ -248,11 +248,16 @@ func (r *Record) EncodeHead(e *xdr.Encoder) {
 	e.PutU32(at, uint32(e.Len()-at-4+len(r.Data)))
 }
 
-// DecodeRecord decodes a record with its data. The data shares memory with the decoder.
+// DecodeRecord decodes a record with its data, and computes the checksums of that. The data shares memory with the decoder,
+// and must not be modified.
 func DecodeRecord(d *xdr.Decoder) (*Record, error) {
 	b := d.Opaque(maxRecord)
 	if d.Err() != nil {
 		return nil, d.Err()
 	}
-	return decodeRecord(b)
+	r, err := decodeRecord(b)
+	if err == nil {
+		r.sum()
+	}
+	return r, err
 }

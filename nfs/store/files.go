@@ -242,9 +242,11 @@ type dataWrite struct {
 	old  uint64 // size of the inode before
 	off  uint64
 	data []byte
+
+	pieces pieceSums // of data; may be nil
 }
 
-func writeOf(r *Record, old uint64) dataWrite { return dataWrite{r.LSN, old, r.Off, r.Data} }
+func writeOf(r *Record, old uint64) dataWrite { return dataWrite{r.LSN, old, r.Off, r.Data, r.pieces} }
 
 func (w dataWrite) end() uint64 { return w.off + uint64(len(w.data)) }
 

@@ -148,7 +148,7 @@ func coalesce(ws []laterWrite) (w dataWrite, rest []laterWrite) {
 		end = max(end, ws[n].end())
 	}
 	if n > 1 {
-		w.lsn, w.data = ws[n-1].lsn, make([]byte, end-w.off)
+		w.lsn, w.data, w.pieces = ws[n-1].lsn, make([]byte, end-w.off), nil
 		for _, part := range ws[:n] {
 			copy(w.data[part.off-w.off:], part.data)
 		}

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"syscall"
 	"testing"
 
@@ -116,7 +117,7 @@ func TestCoalesceKeepsTheEffect(t *testing.T) {
 		for i := range rapid.IntRange(1, 12).Draw(t, "writes") {
 			off := max(0, end+rapid.SampledFrom([]int{0, 0, 1, -1, -500, -100 << 10}).Draw(t, "distance"))
 			data := bytes.Repeat([]byte{byte(i + 1)}, rapid.SampledFrom([]int{1, 500, sumBlock, 100 << 10}).Draw(t, "bytes"))
-			ws = append(ws, laterWrite{dataWrite: dataWrite{uint64(i), uint64(len(want)), uint64(off), data}})
+			ws = append(ws, laterWrite{dataWrite: dataWrite{uint64(i), uint64(len(want)), uint64(off), data, sumPieces(data)}})
 			want, end = written(want, off, data), off+len(data)
 		}
 		for rest := ws; len(rest) > 0; {
@@ -124,6 +125,9 @@ func TestCoalesceKeepsTheEffect(t *testing.T) {
 			w, rest = coalesce(rest)
 			if w.old != uint64(len(got)) || w.lsn != uint64(len(ws)-len(rest)-1) || len(w.data) > smallLater {
 				t.Fatalf("%d bytes with LSN %d for a file of %d bytes; it has %d, and %d writes are left", len(w.data), w.lsn, w.old, len(got), len(rest))
+			}
+			if w.pieces != nil && !slices.Equal(w.pieces, sumPieces(w.data)) {
+				t.Fatal("it has the checksums of other data")
 			}
 			got = written(got, int(w.off), w.data)
 		}

@@ -55,6 +55,9 @@ type Shipper interface {
 	Ship(b Batch) (wait func() error)
 	// Copied reports whether there is an in-sync replica, which could take the primary's place.
 	Copied() bool
+	// Pacing reports whether batches wait for a replica that catches up. They are kept small then: that wait is limited for
+	// each batch, and holds up all writers.
+	Pacing() bool
 	// Acked returns the last LSN that each replica is known or likely to have, also one that is away. See Retention.
 	Acked() []uint64
 }
@@ -150,8 +153,7 @@ func (w *wal) append(r *Record) error {
 	r.encodeHead(&e)
 	body := e.B[frameHead:]
 	binary.BigEndian.PutUint32(e.B, uint32(len(body)+len(r.Data)))
-	crc := crc32.Update(crc32.Checksum(body, castagnoli), castagnoli, r.Data)
-	binary.BigEndian.PutUint32(e.B[4:], crc)
+	binary.BigEndian.PutUint32(e.B[4:], r.crc(body))
 	return w.queue(e.B, r.Data)
 }
 
@@ -233,9 +235,13 @@ func (w *wal) wait(lsn uint64) error {
 
 // flushLarge writes a large queue to the file, without fsync.
 func (w *wal) flushLarge() error {
+	limit := flushSize
+	if ship := w.shipper(); ship != nil && ship.Pacing() {
+		limit = early
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for w.err == nil && w.bufLen > flushSize {
+	for w.err == nil && w.bufLen > limit {
 		w.lead(false)
 	}
 	return w.err

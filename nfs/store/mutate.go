@@ -73,6 +73,9 @@ func (v *Volume) write(r *Record, stable bool) (lsn uint64, err error) {
 // writeRun is write for several writes to one file, in this order, which wait for the disk only once. done is
 // the number of those before the first error.
 func (v *Volume) writeRun(rs []*Record, stable bool) (done int, lsn uint64, err error) {
+	for _, r := range rs {
+		r.sum()
+	}
 	ino := rs[0].Ino
 	f := v.files.acquire(ino)
 	defer v.files.release(f)

@@ -21,7 +21,9 @@ func (fs *files) sumWrite(ino Ino, f *file, w dataWrite) (err error) {
 	for b := from; b < to; b++ {
 		at := max(w.off, b*sumBlock)
 		part := w.data[at-w.off : min(w.end(), (b+1)*sumBlock)-w.off]
-		if len(part) == sumBlock {
+		if w.off%sumBlock == 0 && b-from < uint64(len(w.pieces)) {
+			sums[b-from] = blockSum(w.pieces[b-from])
+		} else if len(part) == sumBlock {
 			sums[b-from] = sumOf(part)
 		} else if sums[b-from], err = fs.sumPart(ino, f, dataWrite{lsn: w.lsn, old: w.old, off: at, data: part}); err != nil {
 			return err

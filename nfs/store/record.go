@@ -51,6 +51,8 @@ type Record struct {
 	Data       []byte
 	Client     string
 	Origin     Origin
+
+	pieces pieceSums // of Data, if they are known; not in the log
 }
 
 // maxRecord limits the size of a record: one WRITE with its header.

@@ -2,6 +2,7 @@ package store
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -208,14 +209,37 @@ func readFrame(r io.Reader) ([]byte, error) {
 
 // firstFrame returns the frame with which b begins, with its head, or errTorn if that is incomplete or damaged.
 func firstFrame(b []byte) ([]byte, error) {
-	if len(b) < frameHead {
+	body, crc := splitFrame(b)
+	if len(body) == 0 || crc32.Checksum(body, castagnoli) != crc {
 		return nil, errTorn
+	}
+	return b[:frameHead+len(body)], nil
+}
+
+// firstRecord is firstFrame, and decodes the record. That has the sums of its data, which are verified with the frame.
+func firstRecord(b []byte) ([]byte, *Record, error) {
+	body, crc := splitFrame(b)
+	r, err := decodeRecord(body)
+	if err != nil {
+		_, torn := firstFrame(b)
+		return nil, nil, cmp.Or(torn, err)
+	}
+	if r.sum(); r.crc(body[:len(body)-len(r.Data)]) != crc {
+		return nil, nil, errTorn
+	}
+	return b[:frameHead+len(body)], r, nil
+}
+
+// splitFrame returns the body of the frame with which b begins, and the CRC that it should have; nothing if it is incomplete.
+func splitFrame(b []byte) (body []byte, crc uint32) {
+	if len(b) < frameHead {
+		return nil, 0
 	}
 	n := binary.BigEndian.Uint32(b)
-	if n == 0 || n > maxRecord || int(n) > len(b)-frameHead || crc32.Checksum(b[frameHead:][:n], castagnoli) != binary.BigEndian.Uint32(b[4:]) {
-		return nil, errTorn
+	if n > maxRecord || int(n) > len(b)-frameHead {
+		return nil, 0
 	}
-	return b[:frameHead+n], nil
+	return b[frameHead:][:n], binary.BigEndian.Uint32(b[4:])
 }
 
 func truncate(path string, size int64) error {

@@ -64,6 +64,13 @@ func (h *Hold) Release() {
 	delete(h.in.all, h)
 }
 
+// Advance lets the volume delete the log up to an LSN, which the caller must have finished reading.
+func (h *Hold) Advance(lsn uint64) {
+	h.in.mu.Lock()
+	defer h.in.mu.Unlock()
+	h.after = max(h.after, lsn)
+}
+
 // Held reports whether the log is still there. It was deleted if it would have filled the disk.
 func (h *Hold) Held() bool {
 	h.in.mu.Lock()

@@ -144,6 +144,7 @@ type copied bool
 
 func (copied) Ship(Batch) func() error { return func() error { return nil } }
 func (copied) Acked() []uint64         { return nil }
+func (copied) Pacing() bool            { return false }
 func (c copied) Copied() bool          { return bool(c) }
 
 // replaced is the shipper of a primary whose place another one has taken.

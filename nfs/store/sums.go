@@ -37,9 +37,10 @@ func span(off, n uint64) (from, to uint64) {
 	return off / sumBlock, (off + n + sumBlock - 1) / sumBlock
 }
 
-func sumOf(block []byte) uint32 {
-	return max(1, crc32.Checksum(block, castagnoli)) // 0 is none
-}
+func sumOf(block []byte) uint32 { return blockSum(crc32.Checksum(block, castagnoli)) }
+
+// blockSum returns the checksum of a block with a CRC. It is never 0, which means none.
+func blockSum(crc uint32) uint32 { return max(1, crc) }
 
 // changed marks the stored checksums of blocks as invalid. Called under the volume's lock, together with
 // the log record: a checkpoint includes both or neither. It returns true if the running checkpoint
