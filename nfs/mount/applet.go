@@ -52,7 +52,7 @@ func runApplet(ready *os.File) error {
 	}
 	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("-500"), 0) // all its users would lose their files; a container may forbid it
 	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGPIPE)
-	unlock, err := lockFile(s.lockFile(), func(fd uintptr) error { return unix.Flock(int(fd), unix.LOCK_EX|unix.LOCK_NB) })
+	unlock, err := s.claim()
 	if err != nil {
 		return err
 	}

@@ -19,7 +19,9 @@ import (
 
 // TestKillWhileServerAway tests that processes that wait for a hard mount can be killed.
 func TestKillWhileServerAway(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	d := v.mount(1)
 	must(t, os.WriteFile(d+"/f", []byte("x"), 0o644))
@@ -46,7 +48,9 @@ func TestKillWhileServerAway(t *testing.T) {
 // A container whose volume is already mounted must start while the volume's server is down; only
 // its reads and writes wait.
 func TestMountPointWorksWithoutServer(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	d := v.mount(1)
 	must(t, os.WriteFile(d+"/f", []byte("x"), 0o644))
@@ -216,7 +220,9 @@ func TestAppenderCanBeKilledWhileItsReaderWaits(t *testing.T) { // not parallel,
 // A mount without a state file would stay for ever, below the next one. Only FUSE is tested: the process of the kernel's
 // client leaves its namespace to the next Mount.
 func TestMountIsNotMadeWithoutItsStateFile(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	s := newVolume(t).spec(1)
 	s.Kernel = false
 	must(t, errors.Join(os.MkdirAll(s.StateDir, 0o755), unix.Mkfifo(s.stateFile()+".tmp", 0o600))) // the process waits here

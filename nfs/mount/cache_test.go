@@ -23,7 +23,6 @@ import (
 
 // cachedAndOther opens a file on a host that has the volume for itself, and then on another one.
 func cachedAndOther(t *testing.T) (cached, other *os.File) {
-	t.Parallel()
 	v := newVolume(t)
 	dir := v.mount(1)
 	v.alone(1)
@@ -32,6 +31,9 @@ func cachedAndOther(t *testing.T) (cached, other *os.File) {
 }
 
 func TestFollowingWhatAnotherHostAppends(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	cached, other := cachedAndOther(t)
 	got := make([]byte, 100)
 	for i := range 300 {
@@ -49,6 +51,9 @@ func TestFollowingWhatAnotherHostAppends(t *testing.T) {
 // The limit is that of any file here; a full volume refuses the same requests.
 func TestFollowingAnotherHostAfterARefusedChange(t *testing.T) {
 	const tooLarge = 1 << 50
+	if ranInChild(t) {
+		return
+	}
 	cached, other := cachedAndOther(t)
 	got := make([]byte, 100)
 	for name, grow := range map[string]func() error{
@@ -75,6 +80,9 @@ func spin(d time.Duration) {
 
 // The end of a file is asked for at about the time when the data of a read is dropped.
 func TestEndOfAFileUnderALock(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	cached, other := cachedAndOther(t)
 	for i := range int64(300) {
 		size := (i + 2) << 12
@@ -90,6 +98,9 @@ func TestEndOfAFileUnderALock(t *testing.T) {
 }
 
 func TestAnotherHostCutsWhatWasWritten(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	cached, other := cachedAndOther(t)
 	_, err := cached.WriteString("a long line")
 	must(t, errors.Join(err, other.Truncate(6)))
@@ -101,6 +112,9 @@ func TestAnotherHostCutsWhatWasWritten(t *testing.T) {
 
 // The kernel fills the pages of a read that ends early with zeros, and keeps them.
 func TestAnotherHostRewritesWhatIsRead(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	cached, other := cachedAndOther(t)
 	for value := range byte(3) {
 		_, err := other.WriteAt(bytes.Repeat([]byte{value + 1}, 8192), 0)
@@ -121,7 +135,9 @@ func TestAnotherHostRewritesWhatIsRead(t *testing.T) {
 
 // Files of a shared volume have pages in the cache, too: for maps, and from Linux 6.5 on for sendfile(2).
 func TestLockDropsThePagesOfADirectFile(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	a, b := v.mount(1), v.mount(2)
 	there := openReadWrite(t, b+"/f")
@@ -151,7 +167,6 @@ func TestLockDropsThePagesOfADirectFile(t *testing.T) {
 
 // besideAReader returns the mounts of a host that has no delegation, and of one that is not expected to write.
 func besideAReader(t *testing.T) (dir, other string) {
-	t.Parallel()
 	v := newVolume(t)
 	other = v.mount(readingHost)
 	return v.mount(1), other
@@ -175,6 +190,9 @@ m.flush()
 
 func TestMappedAndWrittenBesideAReader(t *testing.T) {
 	python := needs.Tool(t, "python3", "python3")
+	if ranInChild(t) {
+		return
+	}
 	dir, other := besideAReader(t)
 	cmd := exec.Command(python, "-c", mappedAndWritten, dir+"/file")
 	cmd.Stderr = t.Output()
@@ -216,7 +234,9 @@ func openReadWrite(t *testing.T, path string) *os.File {
 }
 
 func TestDataIsCachedWhileNoOtherHostWrites(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	dir := v.mount(1)
 	v.alone(1)
@@ -244,6 +264,9 @@ func TestDataIsCachedWhileNoOtherHostWrites(t *testing.T) {
 
 // The reader stands for `appliance volumes cp` here, which may write.
 func TestCachedDataFollowsAnUnexpectedWrite(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	dir, other := besideAReader(t)
 	there, value := openReadWrite(t, other+"/f"), byte(0)
 	write := func() {
@@ -285,7 +308,9 @@ func TestCachedDataFollowsAnUnexpectedWrite(t *testing.T) {
 // withAnotherWriter runs a test with two files that are cached on one host, and the same on another: one that the server
 // does not expect to write, and one that has come later.
 func withAnotherWriter(t *testing.T, test func(t *testing.T, here, there [2]*os.File)) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	open := func(t *testing.T, dir string) [2]*os.File {
 		return [2]*os.File{openReadWrite(t, dir+"/data"), openReadWrite(t, dir+"/lock")}
 	}
@@ -321,11 +346,17 @@ func TestWriteIsReadBackWhileItsPageIsDroppedAndRead(t *testing.T) {
 
 // The file was open before the second host came, so its pages are dropped after each use.
 func TestWriteToAPartOfAPageIsReadBackBesideAWriter(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	cached, _ := cachedAndOther(t)
 	readBack(t, cached, 100, func() { time.Sleep(dropAfter) })
 }
 
 func TestWriteIsReadBackBesideAnAppender(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	dir, _ := besideAReader(t)
 	f := openReadWrite(t, dir+"/f")
 	appender, err := os.OpenFile(f.Name(), os.O_RDWR|os.O_APPEND, 0)
@@ -336,6 +367,9 @@ func TestWriteIsReadBackBesideAnAppender(t *testing.T) {
 
 // The kernel drops the pages of a file by itself when that is opened for appending.
 func TestWriteIsReadBackWhileAppendersCome(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	dir, _ := besideAReader(t)
 	f := openReadWrite(t, dir+"/f")
 	readBack(t, f, os.Getpagesize(), func() {
@@ -397,6 +431,9 @@ func TestWritesToAFileThatAnotherHostExtends(t *testing.T) {
 }
 
 func TestChangedFileIsOpenedTwiceAtOnce(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	dir, other := besideAReader(t)
 	const last = 4 << 20 // it takes a while to drop that much
 	there := openReadWrite(t, other+"/f")
@@ -438,6 +475,9 @@ func TestWriteDoesNotWaitForItsOwnPage(t *testing.T) {
 
 // What a thread has read, it has read before its write. So there is no reason to find out whether the page is locked.
 func TestWriteDoesNotWaitAfterAReadOfItsThread(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	dir, _ := besideAReader(t)
 	f := openReadWrite(t, dir+"/f")
 	appender, err := os.OpenFile(f.Name(), os.O_WRONLY|os.O_APPEND, 0)
@@ -461,6 +501,9 @@ func TestWriteDoesNotWaitAfterAReadOfItsThread(t *testing.T) {
 // bbolt and LMDB write with pwrite(2), and their other threads read through a map. Newer kernels see to that by
 // themselves; Linux 6.1 does not.
 func TestWriteIsReadBackThroughAMapBesideAWriter(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	cached, _ := cachedAndOther(t)
 	name := cached.Name()
 	must(t, cached.Close())

@@ -23,7 +23,9 @@ import (
 // aloneAndShared runs a test in a volume that one host has for itself, in one that another host reads, and in one that
 // two write to.
 func aloneAndShared(t *testing.T, test func(t *testing.T, dir string)) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	for name, other := range map[string]int{"alone": 0, "read": readingHost, "shared": 2} {
 		t.Run(name, func(t *testing.T) {
 			v := newVolume(t)
@@ -223,7 +225,9 @@ func TestWhichChangesOfRootRemovePrivileges(t *testing.T) {
 }
 
 func TestNewOwnerGetsNoPrivilegesFromAnotherHost(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	f, err := os.Create(v.mount(1) + "/f")
 	must(t, err)
@@ -304,7 +308,9 @@ func bindInContainer(t *testing.T, dir string) int {
 
 // A server that does not answer must not keep a task from ending, nor others from mounting.
 func TestMountEndsWithItsContext(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	v.kill()
 	defer v.start()
@@ -316,7 +322,9 @@ func TestMountEndsWithItsContext(t *testing.T) {
 }
 
 func TestMountDoesNotWaitForAnotherVolume(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	away := v.spec(2)
 	away.Endpoint += ".away"
@@ -334,7 +342,9 @@ func TestMountDoesNotWaitForAnotherVolume(t *testing.T) {
 
 // A thread sees each change of either host at once, also right after a system call that ends with a lookup.
 func TestAttributesAreNeverOld(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	hosts := []string{v.mount(1), v.mount(2)}
 	runtime.LockOSThread()
@@ -356,7 +366,9 @@ func TestAttributesAreNeverOld(t *testing.T) {
 
 // Directories that have not changed for a while are leased. Both hosts still see each change at once.
 func TestLeasedDirectoriesAreNeverOld(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	hosts := []string{v.mount(1), v.mount(2)}
 	changes := []func(dir string) error{
@@ -386,7 +398,9 @@ func TestLeasedDirectoriesAreNeverOld(t *testing.T) {
 
 // A mount that was detached lives on while files are open. Two clients with one name would take each other's locks.
 func TestDetachedMountEndsBeforeTheNext(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	f, err := os.Create(v.mount(1) + "/f")
 	must(t, errors.Join(err, unix.Unmount(v.spec(1).Target, unix.MNT_DETACH)))
@@ -403,7 +417,9 @@ func TestDetachedMountEndsBeforeTheNext(t *testing.T) {
 
 // The data directory is a link to a larger disk.
 func TestTargetBehindASymbolicLink(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	s, link := v.spec(1), filepath.Join(t.TempDir(), "link")
 	must(t, os.Symlink(filepath.Dir(s.Target), link))

@@ -41,7 +41,9 @@ func lock(f *os.File, kind int16) error {
 
 // What one host did alone, with files that it still has open and locked, must be valid for the next one at once.
 func TestSecondHostComes(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	d := v.mount(1)
 	v.alone(1)
@@ -112,10 +114,11 @@ func TestSecondHostComes(t *testing.T) {
 // One host makes random changes, in the volume and in a local directory, while the server is killed again and
 // again. Another host must find the same in both.
 func TestAloneLikeADirectory(t *testing.T) {
-	t.Parallel()
 	for seed := range uint64(5) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Parallel()
+			if ranInChild(t) {
+				return
+			}
 			v := newVolume(t)
 			w := walker{rand: rand.New(rand.NewPCG(seed, 1)), dirs: []string{v.mount(1), t.TempDir()}}
 			if v.alone(1); seed == 4 {
@@ -246,7 +249,9 @@ func sum(b []byte) (s uint64) {
 
 // Processes of one host change files at the same time.
 func TestAloneWithManyProcesses(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	d := v.mount(1)
 	v.alone(1)
@@ -291,7 +296,9 @@ func TestAloneWithManyProcesses(t *testing.T) {
 
 // Whoever writes to a full disk gets an error, and the volume goes on.
 func TestAloneUntilTheDiskIsFull(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	needs.Device(t, "/dev/fuse")
 	disk := needs.Disk(t, "600m")
 	v := startVolume(t, disk, 0)
@@ -326,7 +333,9 @@ func TestAloneUntilTheDiskIsFull(t *testing.T) {
 
 // Installers and databases allocate a file to find out whether it fits.
 func TestAllocationThatCannotFitIsRefused(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	needs.Device(t, "/dev/fuse")
 	v := startVolume(t, needs.Disk(t, "600m"), 0)
 	f, err := os.Create(v.mount(1) + "/large")
@@ -342,7 +351,9 @@ func TestAllocationThatCannotFitIsRefused(t *testing.T) {
 
 // A write that the server refuses is reported to each open file once, whoever closes or syncs it before.
 func TestEveryWriterHearsOfLostData(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	d := v.mount(1)
 	v.alone(1)
@@ -410,7 +421,9 @@ func loseLock(t *testing.T) lostLock {
 }
 
 func TestAloneAndSuspended(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	l := loseLock(t)
 	l.resume()
 	for i, f := range []*os.File{l.locked, l.again} {
@@ -431,7 +444,9 @@ func TestAloneAndSuspended(t *testing.T) {
 
 // A write already waits when its host finds that the lock is lost, which its process has set through another open file.
 func TestWaitingWriteUnderALostLock(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	l := loseLock(t)
 	l.ask("freeze")
 	l.resume()

@@ -48,7 +48,9 @@ func released() { time.Sleep(200 * time.Millisecond) }
 
 // One process of PostgreSQL writes a file and exits, and another one opens it later to sync it.
 func TestLossOutlastsTheLastClose(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v, dir := smallVolume(t, true)
 	f, err := os.Create(dir + "/f")
 	must(t, err)
@@ -70,7 +72,9 @@ func TestLossOutlastsTheLastClose(t *testing.T) {
 }
 
 func TestRefusedWriteIsNotReadBack(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v, dir := smallVolume(t, false)
 	old := bytes.Repeat([]byte("o"), 20000)
 	must(t, os.WriteFile(dir+"/f", old, 0o644))
@@ -106,7 +110,9 @@ print(chr(m[0]), end="")
 `
 
 func TestMapDoesNotGoBackToOlderData(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	python := needs.Tool(t, "python3", "python3")
 	for _, alone := range []bool{true, false} {
 		for _, c := range []struct{ then, read, end, stored string }{
@@ -147,7 +153,9 @@ func TestMapDoesNotGoBackToOlderData(t *testing.T) {
 }
 
 func TestLostPageOfAMapCanBeReplaced(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	python := needs.Tool(t, "python3", "python3")
 	page := os.Getpagesize()
 	for _, alone := range []bool{true, false} {

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -12,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"syscall"
@@ -50,6 +52,43 @@ func TestMain(m *testing.M) {
 		os.Exit(1)
 	}
 	os.Exit(m.Run())
+}
+
+// ranInChild takes the place of t.Parallel: it runs the test beside others, in a process of its own, and returns true
+// when that has ended. It returns false in that process, and with -parallel 1.
+//
+// Tests with mounts cannot share a process. A child that one starts has the open files of all others until its exec,
+// and then closes them: so a mount is busy, a removed file keeps its space, or the child gets the error of a close.
+func ranInChild(t *testing.T) bool {
+	t.Helper()
+	needs.Root(t)
+	if flag.Lookup("test.parallel").Value.String() == "1" {
+		return false
+	}
+	t.Parallel()
+	var levels []string
+	for name := range strings.SplitSeq(t.Name(), "/") {
+		levels = append(levels, "^"+regexp.QuoteMeta(name)+"$")
+	}
+	if asked := strings.Split(flag.Lookup("test.run").Value.String(), "/"); len(asked) > len(levels) {
+		levels = append(levels, asked[len(levels):]...)
+	}
+	cmd := exec.Command("/proc/self/exe", "-test.v", "-test.parallel=1", "-test.run="+strings.Join(levels, "/"),
+		"-test.skip="+flag.Lookup("test.skip").Value.String())
+	if end, ok := t.Deadline(); ok { // the child has the stacks that are of use
+		cmd.Args = append(cmd.Args, fmt.Sprint("-test.timeout=", max(time.Until(end)-5*time.Second, time.Second)))
+	}
+	cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0 "+os.Getenv("GORACE")) // else each process waits a second
+	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}, stopTimeout
+	switch out, err := cmd.CombinedOutput(); {
+	case err == nil && bytes.Contains(out, []byte("--- SKIP: "+t.Name()+" (")):
+		needs.Missing(t, "%s", out)
+	case err != nil || !bytes.Contains(out, []byte("--- PASS: "+t.Name()+" (")):
+		t.Errorf("%v\n%s", err, out)
+	default:
+		t.Logf("%s", out)
+	}
+	return true
 }
 
 // superviseEnv makes the test binary start and kill a volume server on request. The test process must not start
@@ -285,6 +324,7 @@ func newCopiedVolume(t testing.TB, copies int) *volume {
 
 func startVolume(t testing.TB, dir string, copies int) *volume {
 	t.Helper()
+	t.Setenv(serverEnv, "") // it panics after t.Parallel: use ranInChild
 	v := &volume{t: t, dir: dir}
 	for n := range copies {
 		v.copies = append(v.copies, v.startCopy(n))

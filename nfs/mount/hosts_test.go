@@ -18,7 +18,9 @@ import (
 
 // TestHosts tests what programs on several hosts rely on when they use the same files; a and b are mounts of two.
 func TestHosts(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	a, b := v.mount(1), v.mount(2)
 	for i, c := range []struct {
@@ -60,7 +62,9 @@ func openFileLocks(t *testing.T, a, b string) {
 
 // A lock survives a crash of the server, also while another host asks for it, whose kernel may then report a lost lock.
 func TestKilledServerKeepsLocks(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	a, b := v.mount(1), v.mount(2)
 	for _, kind := range []string{"fcntl", "ofd", "flock"} {
@@ -85,7 +89,9 @@ func TestKilledServerKeepsLocks(t *testing.T) {
 
 // A host is suspended until another one has its locks. PHP truncates the file of a session under flock(2) before it writes.
 func TestNoChangeUnderALostLock(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	a, b := v.mount(1), v.mount(2)
 	lost, next := map[string]*os.File{}, map[string]*os.File{}
@@ -121,7 +127,9 @@ func TestNoChangeUnderALostLock(t *testing.T) {
 // A program closes its file while the server is down, and its host misses the grace period. The locks of an open file end only
 // after close(2) has returned.
 func TestLossUnderTheLockOfAClosedFileIsReported(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	s := v.spec(1)
 	s.Kernel = false // its close waits for the server
@@ -344,7 +352,9 @@ func sharedMaps(t *testing.T, a, b string) {
 // Log files of several hosts: every line is whole, whatever its length, and the lines of each writer are in order. The
 // first host has opened the file while it was alone.
 func TestAppendFromSeveralHosts(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	const hosts, writers, lines = 3, 3, 40
 	length := func(i int) int { return 1 + i*i*i%70_000 }
@@ -388,7 +398,9 @@ func TestAppendFromSeveralHosts(t *testing.T) {
 
 // A host that uses a volume alone caches files. What one program appends, others see at once nevertheless.
 func TestAppendedDataIsReadAtOnce(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	dir := v.mount(1)
 	log, err := os.OpenFile(dir+"/log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)

@@ -20,7 +20,9 @@ func TestKernelOptions(t *testing.T) {
 // The process of a mount with the kernel's client is killed, and another one continues for it. With
 // FUSE the mount ends with its process, and its users get errors.
 func TestKilledProcess(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	s := v.spec(1)
 	writer := exec.Command("sh", "-c", `exec >$0/f; echo one; read go; echo two; sync $0/f`, v.mount(1))

@@ -70,7 +70,9 @@ func TestLargeWritesReachAllCopies(t *testing.T) {
 
 // So is that of large replies, while other reads are on their way.
 func TestLargeReadsAtTheSameTime(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	d := v.mount(1)
 	files := make([][]byte, 4)

@@ -69,6 +69,7 @@ const (
 	startTimeout = 20 * time.Second // for the first reply of the volume
 	stopTimeout  = 10 * time.Second // for the mount process to close its files
 	lastChance   = time.Second      // for a start that is cancelled: a killed process leaves its session behind
+	claimTimeout = 2 * time.Second  // for others to let go of the lock with which they ask for the mount process
 	stopPoll     = 10 * time.Millisecond
 	fuseType     = "fuse.appliance-volume"
 	mountsLock   = "mounts.lock"
@@ -287,14 +288,26 @@ func write(st Status) error {
 	return os.Rename(tmp, st.stateFile())
 }
 
-// alive reports whether the mount process runs: it holds a file lock all the time.
+// claim makes this process the one of the mount. If there is another, it returns EWOULDBLOCK after claimTimeout.
+func (s Spec) claim() (unlock func(), err error) {
+	return lockFile(s.lockFile(), func(fd uintptr) error {
+		for end := time.Now().Add(claimTimeout); ; time.Sleep(time.Millisecond) {
+			if err := unix.Flock(int(fd), unix.LOCK_EX|unix.LOCK_NB); err != unix.EWOULDBLOCK || time.Now().After(end) {
+				return err
+			}
+		}
+	})
+}
+
+// alive reports whether the mount process runs: it holds a file lock all the time. The lock that asks for that is
+// shared, or two who ask at once would take each other for the process.
 func (st Status) alive() bool {
 	f, err := os.OpenFile(st.lockFile(), os.O_RDWR, 0)
 	if err != nil {
 		return false
 	}
 	defer f.Close()
-	return unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) == unix.EWOULDBLOCK
+	return unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB) == unix.EWOULDBLOCK
 }
 
 // healthy does not access the mount itself, which would block while the server is down.

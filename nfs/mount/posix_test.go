@@ -45,7 +45,9 @@ func wantContent(t *testing.T, path, want string) {
 
 // TestPOSIX tests file system semantics; a is the mount that changes files, b that of another host.
 func TestPOSIX(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	a, b := v.mount(1), v.mount(2)
 	tests := []struct {
@@ -178,7 +180,9 @@ func allocates(t *testing.T, a, b string) {
 }
 
 func TestAllocateAlone(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	d := v.mount(1)
 	allocates(t, d, d)
@@ -617,7 +621,9 @@ func executable(t *testing.T, a, b string) {
 }
 
 func TestMountIdempotentAndUnmount(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	d := v.mount(1)
 	s := v.spec(1)
@@ -659,7 +665,9 @@ func TestMountIdempotentAndUnmount(t *testing.T) {
 // After a restart the server must not wait for a host that has rebooted and does not mount the
 // volume again.
 func TestReleaseAfterReboot(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	here, gone := v.mount(1), v.mount(2)
 	f, err := os.Create(gone + "/open")
@@ -701,7 +709,9 @@ func TestReleaseAfterReboot(t *testing.T) {
 }
 
 func TestMountRefused(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	v.mount(1)
 	s := v.spec(2)

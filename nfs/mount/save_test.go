@@ -19,7 +19,9 @@ import (
 
 // A task closes a file and ends. The server crashes, and its host may not return.
 func TestSavedChangesNeedNoHost(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	s := v.spec(1)
 	s.Kernel = false // it has no delegations
@@ -48,7 +50,9 @@ func TestSavedChangesNeedNoHost(t *testing.T) {
 func TestSaveDoesNotWaitForLaterChanges(t *testing.T) {
 	for _, shared := range []bool{false, true} {
 		t.Run(fmt.Sprint("shared=", shared), func(t *testing.T) {
-			t.Parallel()
+			if ranInChild(t) {
+				return
+			}
 			v := newVolume(t)
 			s := v.spec(1)
 			var late atomic.Bool
@@ -117,7 +121,9 @@ func lateReplies(t *testing.T, endpoint string, late *atomic.Bool) string {
 
 // The end of a task must not wait for a server to which the host has nothing to send.
 func TestSaveWithoutChangesNeedsNoServer(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	s := v.spec(1)
 	s.Kernel = false

@@ -93,7 +93,9 @@ func createWithData(t *testing.T, path string, size int64, offsets ...int64) *os
 
 // The writes before the hole were not synced, so their host could send them again.
 func TestHoleSurvivesTheServer(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	for hosts := 1; hosts <= 2; hosts++ {
 		t.Run(fmt.Sprint(hosts, " hosts"), func(t *testing.T) {
 			v := newVolume(t)
@@ -117,7 +119,9 @@ func TestHoleSurvivesTheServer(t *testing.T) {
 // A hole that takes long neither keeps the volume from a second host, nor grows after its process was killed.
 func TestLongPunchCanBeInterrupted(t *testing.T) {
 	const last = 8 << 30
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	dir := v.mount(1)
 	v.alone(1)

@@ -60,7 +60,9 @@ func increment(db *sql.DB, id string) error {
 }
 
 func testHammer(t *testing.T, each int, restarts int) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	dbs := []*sql.DB{openDB(t, v.mount(1)), openDB(t, v.mount(2))}
 	if _, err := dbs[0].Exec("create table counter (n int); insert into counter values (0); create table log (id text primary key)"); err != nil {
@@ -115,10 +117,11 @@ func TestSQLiteServerRestarts(t *testing.T) { testHammer(t, 80, 5) }
 // and others must not be visible in part. If one host uses the volume alone, names are durable after a sync of
 // their directory, as on a local disk.
 func TestAcknowledgedIsDurable(t *testing.T) {
-	t.Parallel()
 	for _, hosts := range []int{1, 2} {
 		t.Run(fmt.Sprint(hosts), func(t *testing.T) {
-			t.Parallel()
+			if ranInChild(t) {
+				return
+			}
 			testAcknowledged(t, hosts)
 		})
 	}
@@ -231,7 +234,9 @@ func checkDurable(t *testing.T, d string, round, w int, acked int64) {
 // A host is suspended for longer than its lease while another one writes. Its running transaction
 // must fail, the next one must succeed without a restart, and no committed transaction may be lost.
 func TestSQLiteAfterAPause(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	still, other := openDB(t, v.mount(1)), openDB(t, v.mount(2))
 	if _, err := still.Exec("create table counter (n int); insert into counter values (0); create table log (id text)"); err != nil {
@@ -284,7 +289,9 @@ func TestSQLiteAfterAPause(t *testing.T) {
 
 // The host with the transaction is the last one that the server hears of after its own pause.
 func TestSQLiteAfterAPauseOfTheServer(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	first, second := openDB(t, v.mount(1)), openDB(t, v.mount(2))
 	_, err := first.Exec("create table counter (n int); insert into counter values (0); create table log (id text)")

@@ -36,7 +36,9 @@ func (v *volume) agent() (stop func()) {
 }
 
 func TestAgentRestart(t *testing.T) {
-	t.Parallel()
+	if ranInChild(t) {
+		return
+	}
 	v := newVolume(t)
 	stop := v.agent()
 	t.Cleanup(func() { stop() }) // after unmounting: closing a locked file needs the server
