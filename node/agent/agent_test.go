@@ -360,13 +360,21 @@ func TestTaskEndsAfterItsChangesAreSaved(t *testing.T) {
 // A backup must not count on them.
 func TestSaveNamesTheVolumeThatWasNotSaved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		dir := t.TempDir()
-		a := &Agent{cfg: Config{Store: state.New(), Runtime: newBench(t).engine.Open(), Volumes: mounted(dir), Log: slog.New(slog.DiscardHandler)}}
+		dir, engine := t.TempDir(), newBench(t).engine
+		a := &Agent{cfg: Config{Store: state.New(), Runtime: engine.Open(), Volumes: mounted(dir), Log: slog.New(slog.DiscardHandler)}}
 		lost := &model.AppSpec{Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}, {Name: "lost", Path: "/b"}}} // a new mount has nothing to save
 		if err := a.Save(t.Context(), &model.Task{ID: "web.1"}, lost); err == nil || !strings.Contains(err.Error(), "volume lost") {
 			t.Errorf("after the end of its mount it says %v", err)
 		}
 		task, spec := &model.Task{ID: "web.1", App: "/test/web"}, &model.AppSpec{Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}}
+		engine.Fail("Inspect", runtime.ErrUnavailable)
+		if err := a.Save(t.Context(), task, spec); !errors.Is(err, runtime.ErrUnavailable) {
+			t.Errorf("without the engine, which knows the mounts, it says %v", err)
+		}
+		if err := a.Save(t.Context(), task, &model.AppSpec{}); err != nil {
+			t.Errorf("for a task without volumes it says %v", err)
+		}
+		engine.Fail("Inspect", nil)
 		if err := errors.Join(a.Save(t.Context(), task, spec), os.WriteFile(dir+"/unsaved", nil, 0o600)); err != nil {
 			t.Fatal(err)
 		}

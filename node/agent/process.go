@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,6 +9,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -25,7 +26,7 @@ import (
 //
 // The command's parent is a small process, the warden (this binary, as an
 // applet). It writes the exit status to disk, so that it is known after a
-// restart of the agent.
+// restart of the agent, and becomes the parent of the task's orphans.
 type process struct {
 	dir  string // sandbox
 	job  job
@@ -81,7 +82,7 @@ func (p *process) start(ctx context.Context) error {
 			return err
 		}
 	}
-	if _, err := os.Stat(p.file("warden.pid")); err == nil {
+	if _, err := os.Stat(p.file(wardenFile)); err == nil {
 		return nil // started before a crash of the agent
 	}
 	if err := fetch(ctx, p.dir, p.task.Foreign.URIs); err != nil {
@@ -114,14 +115,18 @@ func (p *process) start(ctx context.Context) error {
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }() // reaps the warden if it ends before the agent
-	for p.pid() == 0 {                  // else it would count as lost
+	for {                               // until then it would count as lost, or miss its SIGTERM
+		if pid, _ := p.recorded(commandFile); pid != 0 {
+			return nil
+		}
 		select {
 		case <-ended:
 			return nil // wait reports how
+		case <-ctx.Done():
+			return ctx.Err()
 		case <-time.After(time.Millisecond):
 		}
 	}
-	return nil
 }
 
 type exitRecord struct {
@@ -152,29 +157,21 @@ func (p *process) wait(ctx context.Context) (runtime.Exit, error) {
 
 // pid returns that of the warden, 0 if it does not run. After a reboot another process may have it.
 func (p *process) pid() int {
-	raw, err := os.ReadFile(p.file("warden.pid"))
-	if err != nil {
-		return 0
-	}
-	var pid int
-	var born string // wardens of older releases do not write it
-	_, _ = fmt.Sscan(string(raw), &pid, &born)
+	pid, born := p.recorded(wardenFile)
 	if pid <= 1 || syscall.Kill(pid, 0) != nil || born != "" && born != birth(pid) {
 		return 0
 	}
 	return pid
 }
 
-// birth returns the boot and the start time of a process, which tell it from others with its pid; "" if there is none.
-func birth(pid int) string {
-	const startTime = 19 // among the fields after the program's name, see proc_pid_stat(5)
-	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
-	if len(fields) <= startTime {
-		return ""
-	}
-	return fmt.Sprintf("%s/%s", bytes.TrimSpace(boot), fields[startTime])
+// The files in which the warden writes a pid and its birth.
+const wardenFile, commandFile = "warden.pid", "command.pid"
+
+// recorded reads one of these files; older releases write no birth.
+func (p *process) recorded(name string) (pid int, born string) {
+	raw, _ := os.ReadFile(p.file(name))
+	_, _ = fmt.Sscan(string(raw), &pid, &born)
+	return pid, born
 }
 
 func (p *process) ip(context.Context) string { return "" }
@@ -186,6 +183,8 @@ func (p *process) endIdle(context.Context) bool { return false }
 func (p *process) exec(ctx context.Context, args []string) (int, error) {
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	cmd.Dir, cmd.Env = p.dir, p.job.Env
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	err := cmd.Run()
 	var exit *exec.ExitError
 	if errors.As(err, &exit) {
@@ -194,30 +193,26 @@ func (p *process) exec(ctx context.Context, args []string) (int, error) {
 	return 0, err
 }
 
-// stop signals the command's process group; the warden itself ignores
-// SIGTERM and reports the exit.
+// stopFile exists during the grace period. The warden then waits for all processes, not only for the command.
+const stopFile = "stopping"
+
+// stop signals all processes of the task; the warden itself ignores
+// SIGTERM and reports the exit. If ctx ends, the next agent continues.
 func (p *process) stop(ctx context.Context, grace time.Duration) error {
 	pid := p.pid()
 	if pid <= 0 {
 		return runtime.ErrNotFound
 	}
-	_ = syscall.Kill(-pid, syscall.SIGTERM)
-	deadline := time.Now().Add(grace)
-	for time.Now().Before(deadline) && ctx.Err() == nil {
-		if _, err := os.Stat(p.file("exit.json")); err == nil {
-			return nil
-		}
-		sleep.For(ctx, poll)
+	_ = os.WriteFile(p.file(stopFile), nil, 0o600) // the task must end on a full disk, too
+	terminate(append([]int{pid}, offspring(pid)...))
+	waiting, cancel := context.WithTimeout(ctx, grace)
+	defer cancel()
+	if _, _ = p.wait(waiting); ctx.Err() != nil || waiting.Err() == nil || p.pid() == 0 {
+		return ctx.Err()
 	}
-	raw, err := os.ReadFile(p.file("command.pid"))
-	if err != nil {
-		return err
-	}
-	var command int
-	if _, err := fmt.Sscan(string(raw), &command); err != nil || command <= 1 {
-		return fmt.Errorf("command.pid: %q", raw)
-	}
-	return syscall.Kill(command, syscall.SIGKILL)
+	err := os.RemoveAll(p.file(stopFile)) // first, so that the warden kills those that are started meanwhile
+	kill(offspring(pid))
+	return err
 }
 
 // remove kills what still runs. The sandbox is kept for its output.
@@ -225,8 +220,21 @@ func (p *process) remove(context.Context) error {
 	if _, err := os.Stat(p.file("exit.json")); err == nil {
 		return nil
 	}
-	if pid := p.pid(); pid > 0 {
-		_ = syscall.Kill(-pid, syscall.SIGKILL) // it may have ended
+	var leaders []int
+	if command, born := p.recorded(commandFile); command > 1 && born != "" && born == birth(command) {
+		leaders = append(leaders, command)
 	}
+	// If the warden was killed, its pid may be that of another process by now, unless its session still has a member.
+	own := func(pid int) bool { return slices.Contains(leaders, pid) || p.started(pid) }
+	if warden, _ := p.recorded(wardenFile); warden > 1 && (p.pid() != 0 || slices.ContainsFunc(offspring(warden), own)) {
+		leaders = append(leaders, warden)
+	}
+	kill(append(offspring(leaders...), leaders...))
 	return nil
+}
+
+// started reports whether a process has the task's sandbox in its environment.
+func (p *process) started(pid int) bool {
+	env, _ := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
+	return slices.Contains(strings.Split(string(env), "\x00"), "MESOS_SANDBOX="+p.dir)
 }

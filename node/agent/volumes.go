@@ -2,12 +2,15 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"appliance/raft/model"
 	"appliance/raft/sleep"
+	"appliance/sched/runtime"
 )
 
 // mountCheck is the time between two looks at the volumes of a task.
@@ -44,16 +47,21 @@ func (w *worker) saveVolumes(ctx context.Context) {
 }
 
 // Save makes the changes durable that only this node has of the volumes of a task. spec is that of its release. It waits for
-// their servers as long as the end of a task does. It fails if the task has lost a mount, and so the changes that only this had.
+// their servers as long as the end of a task does. It fails if the task has lost a mount, and so the changes that only this had,
+// or if the engine cannot tell.
 func (a *Agent) Save(ctx context.Context, t *model.Task, spec *model.AppSpec) error {
 	if err := a.save(ctx, t, spec, func(string) {}); err != nil {
 		return err
 	}
-	for _, c := range a.claims(t, spec) {
-		if a.cfg.Volumes == nil || c.ReadOnly {
-			continue
-		}
-		st, _ := a.cfg.Runtime.Inspect(ctx, containerID(t.ID)) // a container that has ended has no mounts to compare
+	claims := a.written(t, spec)
+	if len(claims) == 0 {
+		return nil
+	}
+	st, err := a.cfg.Runtime.Inspect(ctx, containerID(t.ID))
+	if err != nil && !errors.Is(err, runtime.ErrNotFound) { // a container that has ended has no mounts to compare
+		return fmt.Errorf("the container engine does not say whether the instance still has its volumes: %w", err)
+	}
+	for _, c := range claims {
 		if a.cfg.Volumes.MountLost(c.Volume, st.Pid) {
 			return fmt.Errorf("volume %s: the process that mounts it on this node has ended", c.Volume)
 		}
@@ -61,14 +69,16 @@ func (a *Agent) Save(ctx context.Context, t *model.Task, spec *model.AppSpec) er
 	return nil
 }
 
+// written returns the claims of the volumes that a task may change.
+func (a *Agent) written(t *model.Task, spec *model.AppSpec) []model.Claim {
+	return slices.DeleteFunc(a.claims(t, spec), func(c model.Claim) bool { return a.cfg.Volumes == nil || c.ReadOnly })
+}
+
 // save calls slow for each volume that takes longer than slowSave.
 func (a *Agent) save(ctx context.Context, t *model.Task, spec *model.AppSpec, slow func(volume string)) (failed error) {
 	limited, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
-	for _, c := range a.claims(t, spec) {
-		if a.cfg.Volumes == nil || c.ReadOnly {
-			continue
-		}
+	for _, c := range a.written(t, spec) {
 		saved := make(chan error, 1)
 		go func() { saved <- a.cfg.Volumes.Save(limited, c.Volume) }()
 		var err error

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -9,6 +10,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Applet runs the applet that this execution of the binary is for, if any, and
@@ -27,9 +30,12 @@ func Applet() bool {
 	}
 	if err := warden(); err != nil {
 		fmt.Fprintln(os.Stderr, "task-warden:", err)
-		os.Exit(1)
 	}
-	os.Exit(0)
+	// What the command has left ends with it, as in a container.
+	for kill(offspring(os.Getpid())); awaitChild(); kill(offspring(os.Getpid())) {
+		reap(0)
+	}
+	os.Exit(0) // the result is in a file
 	return true
 }
 
@@ -41,12 +47,15 @@ func warden() error {
 	base := filepath.Dir(j.Dir)
 	// They are for the command, which would inherit that they are ignored, but not that they are caught.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)
-	if err := writeFile(filepath.Join(base, "warden.pid"), fmt.Appendln(nil, os.Getpid(), birth(os.Getpid()))); err != nil {
+	if err := errors.Join(unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0), record(filepath.Join(base, wardenFile), os.Getpid())); err != nil {
 		return err
 	}
 	rec := exitRecord{}
 	if err := runJob(j, base, &rec); err != nil {
 		rec.Err = err.Error()
+	}
+	for stopping(base) && awaitChild() { // a shell ends on SIGTERM before its program does
+		reap(0)
 	}
 	rec.At = time.Now()
 	raw, err := json.Marshal(rec)
@@ -54,6 +63,11 @@ func warden() error {
 		return err
 	}
 	return writeFile(filepath.Join(base, "exit.json"), raw)
+}
+
+func stopping(base string) bool {
+	_, err := os.Stat(filepath.Join(base, stopFile))
+	return err == nil
 }
 
 func runJob(j job, base string, rec *exitRecord) error {
@@ -73,16 +87,26 @@ func runJob(j job, base string, rec *exitRecord) error {
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", j.Path, err)
 	}
-	if err := writeFile(filepath.Join(base, "command.pid"), fmt.Appendln(nil, cmd.Process.Pid)); err != nil {
+	if err := record(filepath.Join(base, commandFile), cmd.Process.Pid); err != nil {
 		return err
 	}
-	_ = cmd.Wait() // the exit state has all that the error has
-	rec.Code = cmd.ProcessState.ExitCode()
-	if ws, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); ok && ws.Signaled() {
-		rec.Code = 128 + int(ws.Signal())
+	for ended := false; !ended && awaitChild(); {
+		rec.Code, ended = reap(cmd.Process.Pid)
 	}
 	return nil
 }
+
+// awaitChild waits until there is a child to reap. It returns false if this process has none.
+func awaitChild() bool {
+	for {
+		if err := unix.Waitid(unix.P_ALL, 0, new(unix.Siginfo), unix.WEXITED|unix.WNOWAIT, nil); err != unix.EINTR {
+			return err == nil
+		}
+	}
+}
+
+// record writes what process.recorded reads.
+func record(path string, pid int) error { return writeFile(path, fmt.Appendln(nil, pid, birth(pid))) }
 
 // writeFile replaces a file atomically.
 func writeFile(path string, data []byte) error {
