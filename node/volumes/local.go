@@ -127,7 +127,7 @@ func (v *Service) checkRoom(volume string, has, want int64) error {
 	}
 	fix := "write a smaller size in the app file, or free space there"
 	if has == 0 {
-		fix += "; for another node, stop the app, run appliance volumes rm " + volume + ", and give the app a constraint"
+		fix += "; for another node, scale the app to 0, run appliance volumes rm " + volume + ", and give the app a constraint"
 	}
 	return model.Errorf(model.CodeExhausted, "volume %s cannot have %d MiB", volume, want>>20).Because("the disk of %s has room for %d MiB", v.Node.Name, most>>20).Try("%s", fix)
 }
@@ -169,10 +169,14 @@ func (v *Service) sizeError(vol *model.Volume, err error) error {
 		return err
 	case errors.Is(err, exec.ErrNotFound):
 		return out.Try("install the package e2fsprogs there: a local volume with a size needs it")
+	case errors.Is(err, loopfs.ErrInUse):
+		return model.Errorf(model.CodeUnavailable, "volume %s cannot grow on %s", vol.Name, v.Node.Name).Because("%v", err).
+			Try("scale its apps to 0 instances, deploy again, and scale them up")
 	case errors.Is(err, loopfs.ErrAttached):
 		return out.Try("end the process that still uses it; this shows its device: losetup -j %s", v.fileSystem(vol.Identity()).File)
 	case errors.As(err, new(*exec.ExitError)):
-		return out.Try("stop its apps; then, there: e2fsck -f %s", v.fileSystem(vol.Identity()).File)
+		own := v.fileSystem(vol.Identity())
+		return out.Try("scale its apps to 0; then, there, unmount %s if it is mounted, and run: e2fsck -f %s", own.Dir, own.File)
 	}
 	return out.Try("see what the kernel says there: dmesg. A local volume with a size needs ext4 and loop devices")
 }

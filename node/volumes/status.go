@@ -79,7 +79,7 @@ func waysBack(vol *model.Volume) string {
 		ways = append(ways, "continue with the older copy of another master: appliance volumes move "+vol.Name+" MASTER --accept-risk=lose-writes")
 	}
 	return strings.Join(append(ways, "use a backup: appliance backup restore REPOSITORY --volume "+vol.Name,
-		"give the data up: stop its apps, then appliance volumes rm "+vol.Name), "; or ")
+		"give the data up: scale its apps to 0, then appliance volumes rm "+vol.Name), "; or ")
 }
 
 // noteFailure records the result of an attempt to serve a volume.

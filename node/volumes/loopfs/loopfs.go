@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 	"unsafe"
 
@@ -34,8 +35,10 @@ const (
 	compress, noCOW = 0x4, 0x800000
 	// repaired is the exit code of e2fsck(8) for errors that it has corrected.
 	repaired = 1
-	// detachTime is how long a loop device may stay after its last user, for example because udev looks at it.
+	// detachTime is how long a loop device or its mount may stay busy after its last user, for example because udev looks at it.
 	detachTime = 2 * time.Second
+	// claimTime is the same for a wait during which no app can start, because the file system is not mounted.
+	claimTime = 100 * time.Millisecond
 	// attachTries limits how often other programs may be faster to take a free loop device.
 	attachTries = 100
 )
@@ -43,6 +46,9 @@ const (
 // ErrAttached: a loop device has the file already, or a check that an earlier process began. The device lets go when the last
 // process that uses the files has ended.
 var ErrAttached = errors.New("it is still mounted elsewhere, or being checked")
+
+// ErrInUse is returned by Grow.
+var ErrInUse = errors.New("it is in use, and this node lacks CAP_SYS_RESOURCE")
 
 // An FS is a file system in File that is mounted at Dir. The parents of both must exist.
 type FS struct{ File, Dir string }
@@ -247,7 +253,8 @@ func attach(f *os.File) (*os.File, error) {
 }
 
 // Grow makes the mounted file system size bytes large. One that is larger stays as it is. After an error or a crash it
-// can be repeated. It may be in use, unless this process lacks CAP_SYS_RESOURCE, as in containers.
+// can be repeated. It may be in use, unless this process lacks CAP_SYS_RESOURCE, as in containers: ErrInUse then
+// changes nothing, but Dir may have been empty for 0.1 s.
 func (fs FS) Grow(ctx context.Context, size int64) error {
 	loop, err := fs.openDevice()
 	if err != nil {
@@ -262,37 +269,74 @@ func (fs FS) Grow(ctx context.Context, size int64) error {
 	if _, err := loop.ReadAt(count[:], blockCountAt); err != nil || uint64(binary.LittleEndian.Uint32(count[:])) >= blocks {
 		return err
 	}
-	if err := fs.extend(size); err != nil {
+	if errors.Is(fs.resize(uint64(binary.LittleEndian.Uint32(count[:]))), unix.EPERM) { // to its own size, which changes nothing
+		return fs.growUnmounted(ctx, loop, size, blocks)
+	}
+	if err := fs.enlarge(loop, size); err != nil {
 		return err
 	}
-	if err := unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_SET_CAPACITY, 0); err != nil {
-		return fmt.Errorf("enlarge %s: %w", loop.Name(), err)
-	}
+	return fs.resize(blocks)
+}
+
+// resize has the kernel enlarge the mounted file system.
+func (fs FS) resize(blocks uint64) error {
 	root, err := os.Open(fs.Dir)
 	if err != nil {
 		return err
 	}
-	_, _, errno := unix.Syscall(unix.SYS_IOCTL, root.Fd(), resizeFS, uintptr(unsafe.Pointer(&blocks)))
-	switch root.Close(); errno {
-	case 0:
-		return nil
-	case unix.EPERM:
-		return fs.growUnmounted(ctx, loop, blocks)
+	defer root.Close()
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, root.Fd(), resizeFS, uintptr(unsafe.Pointer(&blocks))); errno != 0 {
+		return fmt.Errorf("enlarge the file system at %s: %w", fs.Dir, errno)
 	}
-	return fmt.Errorf("enlarge the file system at %s: %w", fs.Dir, errno)
+	return nil
 }
 
-// growUnmounted is the second choice, because resize2fs has no journal. Both programs refuse a device that a container
-// has still mounted.
-func (fs FS) growUnmounted(ctx context.Context, loop *os.File, blocks uint64) error {
-	if err := fs.unmount(0); err != nil {
+// enlarge makes File and its device size bytes long at least.
+func (fs FS) enlarge(loop *os.File, size int64) error {
+	if err := fs.extend(size); err != nil {
 		return err
 	}
-	err := repair(ctx, loop, "-f")
-	if err == nil {
-		err = run(context.WithoutCancel(ctx), loop, "resize2fs", loop.Name(), strconv.FormatUint(blocks, 10))
+	return os.NewSyscallError("enlarge "+loop.Name(), unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_SET_CAPACITY, 0))
+}
+
+// growUnmounted is the second choice, because resize2fs has no journal.
+func (fs FS) growUnmounted(ctx context.Context, loop *os.File, size int64, blocks uint64) (err error) {
+	if err := whenIdle(detachTime, func() error { return fs.unmount(0) }); err != nil {
+		return err
 	}
-	return errors.Join(err, fs.mount(loop))
+	defer func() { err = errors.Join(err, fs.mount(loop)) }()
+	if err := whenIdle(claimTime, func() error { return claim(loop.Name()) }); err != nil {
+		return err
+	}
+	if err := repair(ctx, loop, "-f"); err != nil {
+		return err
+	}
+	if err := fs.enlarge(loop, size); err != nil {
+		return err
+	}
+	return run(context.WithoutCancel(ctx), loop, "resize2fs", loop.Name(), strconv.FormatUint(blocks, 10))
+}
+
+// whenIdle repeats a call for a moment while it returns EBUSY: a child that was just started has the files of this process
+// until its exec.
+func whenIdle(limit time.Duration, call func() error) error {
+	for end := time.Now().Add(limit); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+		if err := call(); !errors.Is(err, unix.EBUSY) {
+			return err
+		}
+	}
+	return ErrInUse
+}
+
+// claim returns EBUSY if a device is mounted anywhere, also in a container; see O_EXCL in open(2).
+func claim(device string) error {
+	syscall.ForkLock.RLock() // a child would keep the claim until its exec
+	defer syscall.ForkLock.RUnlock()
+	f, err := os.OpenFile(device, os.O_RDONLY|os.O_EXCL, 0)
+	if err != nil {
+		return err
+	}
+	return f.Close()
 }
 
 // openDevice opens the loop device of the mounted file system for reading.

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -88,16 +89,34 @@ func TestFileHasOneDeviceAtATime(t *testing.T) {
 	check(t, err)
 }
 
+// A child that this process has just started has copies of its files, such as the directory that Grow has opened.
+func TestGrowthWaitsForAShortUse(t *testing.T) {
+	fs := mounted(t, t.TempDir(), 16*mib)
+	dir, err := os.Open(fs.Dir)
+	check(t, err)
+	time.AfterFunc(200*time.Millisecond, func() { dir.Close() })
+	check(t, fs.Grow(t.Context(), 64*mib))
+}
+
 // Without the capability it cannot grow then, and must stay usable.
 func TestGrowthBesideAContainer(t *testing.T) {
 	fs, other := mounted(t, t.TempDir(), 16*mib), t.TempDir()
 	check(t, unix.Mount(fs.Dir, other, "", unix.MS_BIND, ""))
 	check(t, os.WriteFile(filepath.Join(other, "kept"), nil, 0o600))
-	err := fs.Grow(t.Context(), 64*mib)
+	var err error
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		if err = fs.Grow(t.Context(), 64*mib); time.Since(began) > detachTime/2 {
+			t.Errorf("it was not mounted for %v", time.Since(began))
+		}
+	})
 	var caps [2]unix.CapUserData
 	check(t, unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &caps[0]))
 	if may := caps[0].Effective&(1<<unix.CAP_SYS_RESOURCE) != 0; may != (err == nil) {
 		t.Errorf("with CAP_SYS_RESOURCE %v: %v", may, err)
+	}
+	if size, _ := fs.Size(); err != nil && (!errors.Is(err, ErrInUse) || size != 16*mib) {
+		t.Errorf("it has %d MiB after the error %v", size/mib, err)
 	}
 	_, err = os.Stat(filepath.Join(fs.Dir, "kept"))
 	check(t, errors.Join(err, unix.Unmount(other, 0)))
