@@ -204,7 +204,8 @@ func (a *app) backupRestoreCmd() *cobra.Command {
 machine of a new cluster, after appliance init and before you deploy anything. Apps,
 settings, secrets, images and volumes are as they were; the cluster keeps its own
 identity, CA, nodes and virtual address. Then let the other machines join, and make new
-API tokens: the restored ones name the old CA, so clients refuse HTTPS with them.
+API tokens: the restored ones name the old CA, so clients refuse HTTPS with them. If apps
+have local volumes, let the machines join first: these stay where their apps first start.
 
 With --volume the cluster can be in use, and nothing in it is changed: it gets a snapshot
 of that volume with the time of the backup in its name. Copy files from it with appliance
@@ -217,12 +218,14 @@ clusters. It is enough if the repository can be read.`,
 		Example: "  appliance init\n  appliance backup restore /mnt/backup\n  appliance backup restore /mnt/backup --volume uploads"}
 	request := a.backupFlags(cmd, false)
 	volume := cmd.Flags().String("volume", "", "restore only this volume, as a snapshot beside it")
+	without := cmd.Flags().StringSlice("without", nil, "let these volumes begin empty, as when their data is damaged in the repository")
+	cmd.MarkFlagsMutuallyExclusive("volume", "without")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		req, err := request(args)
 		if err != nil {
 			return err
 		}
-		if req.Volume = *volume; len(args) > 1 {
+		if req.Volume, req.Without = *volume, *without; len(args) > 1 {
 			req.ID = args[1]
 		}
 		var out backup.Restored
@@ -238,7 +241,11 @@ clusters. It is enough if the repository can be read.`,
 				p.Line("to put it back, scale the apps that use it to 0, then: appliance volumes restore %s %s", *volume, made)
 			}
 			if len(out.Empty) > 0 {
-				p.Line("the backup does not have these volumes, they begin empty: %s", strings.Join(out.Empty, ", "))
+				p.Line("these volumes were not restored, they begin empty: %s", strings.Join(out.Empty, ", "))
+			}
+			if len(out.Spread) > 0 {
+				p.Line("these local volumes were on more machines than run apps here, so some will share a disk: %s", strings.Join(out.Spread, ", "))
+				p.Line("to spread them when the others have joined: scale their apps to 0, delete these volumes and their data with appliance volumes rm, and scale up again")
 			}
 			if len(out.Empty) > 0 && len(out.Ran) > 0 {
 				p.Line("these apps had run once; if one has prepared such a volume, restart it: %s", strings.Join(out.Ran, ", "))
@@ -258,11 +265,14 @@ clusters. It is enough if the repository can be read.`,
 
 // printFlaws says what is damaged after a restore of b, or of one of its volumes unless whole.
 func printFlaws(p *ui.Printer, b backup.Backup, whole bool) {
-	if volumes := slices.DeleteFunc(slices.Clone(b.Damaged), backup.IsImagePart); len(volumes) > 0 {
+	if volumes := slices.DeleteFunc(slices.Clone(b.Damaged), func(part string) bool { return backup.IsImagePart(part) || backup.IsKey(part) }); len(volumes) > 0 {
 		p.Line("these have damaged files, whose damaged parts cannot be read: %s", strings.Join(volumes, ", "))
 	}
 	if whole && slices.ContainsFunc(slices.Concat(b.Missing, b.Damaged), backup.IsImagePart) {
 		p.Line("not all images were restored; in half a minute appliance doctor names the apps whose image you must build or push again")
+	}
+	if whole && slices.ContainsFunc(slices.Concat(b.Missing, b.Damaged), backup.IsKey) {
+		p.Line("not all keys were restored; within a minute appliance doctor names the secrets that you must set again")
 	}
 }
 

@@ -109,7 +109,7 @@ lost or leaves, run the command on another.`,
 		if err := writeSchedule(cmd.Context(), req, at); err != nil {
 			return err
 		}
-		if _, err := a.expectBackups(cmd, every); err != nil {
+		if _, err := a.expectBackups(cmd, every, req.Repository); err != nil {
 			return err
 		}
 		err = a.show(scheduled{where, at, keep}, func(p *ui.Printer) {
@@ -187,12 +187,12 @@ func namesRepository(unit, where string) bool {
 
 func unitPath(kind string) string { return unitDir + "/" + backupUnit + kind }
 
-// expectBackups tells the doctor the longest time between two backups, and returns what it has expected before.
-func (a *app) expectBackups(cmd *cobra.Command, every time.Duration) (time.Duration, error) {
+// expectBackups tells the doctor the longest time between two backups and their repository, and returns the time that it has expected before.
+func (a *app) expectBackups(cmd *cobra.Command, every time.Duration, where string) (time.Duration, error) {
 	var was api.BackupSchedule
 	c, err := a.client()
 	if err == nil {
-		err = c.Post(cmd.Context(), "/backups/schedule", api.BackupSchedule{Every: model.Duration(every)}, &was)
+		err = c.Post(cmd.Context(), "/backups/schedule", api.BackupSchedule{Every: model.Duration(every), Where: where}, &was)
 	}
 	if err != nil {
 		return 0, model.Errorf(model.CodeUnavailable, "the cluster does not know of the change of the schedule").Because("%v", err).Try("repeat the command")
@@ -210,7 +210,7 @@ func (a *app) endSchedule(cmd *cobra.Command) error {
 		}
 		done = "no more backups are made; those that exist stay"
 	}
-	was, err := a.expectBackups(cmd, 0)
+	was, err := a.expectBackups(cmd, 0, "")
 	if err != nil {
 		return err
 	}

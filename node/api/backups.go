@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -19,7 +20,7 @@ import (
 type Backups interface {
 	Create(ctx context.Context, at backup.Place, keep int, report func(string)) (backup.Backup, error)
 	List(ctx context.Context, at backup.Place, report func(string)) ([]backup.Backup, error)
-	Restore(ctx context.Context, at backup.Place, id string, report func(string)) (backup.Restored, error)
+	Restore(ctx context.Context, at backup.Place, id string, report func(string), without ...string) (backup.Restored, error)
 	RestoreVolume(ctx context.Context, at backup.Place, id, volume string, report func(string)) (backup.Restored, error)
 }
 
@@ -30,12 +31,15 @@ type BackupRequest struct {
 	Keep int    `json:"keep,omitempty"` // how many backups to keep; 0: all
 	// Volume is the only one to restore; empty: the whole cluster.
 	Volume string `json:"volume,omitempty"`
+	// Without are volumes that begin empty when the whole cluster is restored.
+	Without []string `json:"without,omitempty"`
 }
 
 // BackupSchedule is the body of POST /backups/schedule, which tells the doctor what to expect. The answer is the
 // previous one.
 type BackupSchedule struct {
-	Every model.Duration `json:"every"` // the longest time between two backups; 0: there is no schedule
+	Every model.Duration `json:"every"`           // the longest time between two backups; 0: there is no schedule
+	Where string         `json:"where,omitempty"` // the repository
 }
 
 func (s *Server) expectBackups(ctx context.Context, in *BackupSchedule) (any, error) {
@@ -51,10 +55,13 @@ func (s *Server) expectBackups(ctx context.Context, in *BackupSchedule) (any, er
 		if was.Every = c.BackupEvery; c.Protocol() < command.LevelBackupSchedule {
 			return was, nil // during an upgrade; the doctor expects one a week
 		}
+		if was.Where = c.Scheduled.Where; c.Protocol() < command.LevelScheduledWhere {
+			in.Where = ""
+		}
 		failed = c.BackupFailed
 	}
-	_, err := command.Do(ctx, s.Proposer, &command.ExpectBackups{Every: in.Every})
-	where := "its new schedule"
+	_, err := command.Do(ctx, s.Proposer, &command.ExpectBackups{Every: in.Every, Where: in.Where})
+	where := cmp.Or(in.Where, "its new schedule")
 	if in.Every == 0 {
 		where, failed = "its former schedule", backup.AdviceIn(failed)
 	}
@@ -88,7 +95,7 @@ func (s *Server) backupRoutes() {
 		if req.Volume != "" {
 			out, err = s.Backups.RestoreVolume(ctx, req.Place, req.ID, req.Volume, report)
 		} else {
-			out, err = s.Backups.Restore(ctx, req.Place, req.ID, report)
+			out, err = s.Backups.Restore(ctx, req.Place, req.ID, report, req.Without...)
 		}
 		if err == nil {
 			s.awaitRestored(ctx, began, report, out.Volumes...)

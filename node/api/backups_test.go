@@ -38,6 +38,26 @@ func TestBackupSchedule(t *testing.T) {
 	change(`{"every": 0}`, 0, 0, strings.TrimPrefix(frozen, "; "))
 }
 
+func TestBackupElsewhereDoesNotHideAFailedSchedule(t *testing.T) {
+	h, first := newFixture(t), commandtest.Start
+	raiseLevel(h)
+	h.Must(&command.RecordBackup{At: first, Where: "sftp://far"})
+	h.call(t, http.MethodPost, "/backups/schedule", `{"every": "1h", "where": "sftp://far"}`, nil)
+	expect := func(want model.Backups) {
+		t.Helper()
+		if got := slices.Collect(state.Clusters.All(h.Store.Snapshot()))[0].Scheduled; got.Where != want.Where || !got.At.Equal(want.At) || got.Failed != want.Failed {
+			t.Errorf("%+v, want %+v", got, want)
+		}
+	}
+	h.Must(&command.RecordBackup{At: first.Add(time.Hour), Where: "sftp://far", Failed: "no login"})
+	h.Must(&command.RecordBackup{At: first.Add(2 * time.Hour), Where: "/mnt/near"})
+	expect(model.Backups{Where: "sftp://far", At: first, Failed: "no login"})
+	h.Must(&command.RecordBackup{At: first.Add(3 * time.Hour), Where: "sftp://far"})
+	expect(model.Backups{Where: "sftp://far", At: first.Add(3 * time.Hour)})
+	h.call(t, http.MethodPost, "/backups/schedule", `{"every": 0}`, nil)
+	expect(model.Backups{})
+}
+
 // A master that stops still answers while it hands its volumes over. A backup that began then would leave its lock.
 func TestNoBackupBeginsDuringAStop(t *testing.T) {
 	h := newFixture(t)

@@ -99,7 +99,7 @@ type Backup struct {
 	ClusterID string    `json:"clusterId"`         // a restored cluster has another one
 	Bytes     int64     `json:"bytes,omitempty"`   // of all files, without compression
 	Missing   []string  `json:"missing,omitempty"` // what could not be read, such as "volumes/shop"
-	Damaged   []string  `json:"damaged,omitempty"` // volumes with blocks that no master could repair, named in the same way
+	Damaged   []string  `json:"damaged,omitempty"` // volumes with blocks that no master could repair, named in the same way; after a restore also keys and parts of images
 }
 
 // Flaws says why a backup is not complete; "" if it is.
@@ -126,6 +126,9 @@ func (b Backup) Advice() (text string) {
 
 // IsImagePart reports whether an entry of Missing or Damaged is a part of an image.
 func IsImagePart(part string) bool { return strings.HasPrefix(part, imageDir) }
+
+// IsKey reports whether an entry of Missing or Damaged is a key of secrets.
+func IsKey(part string) bool { return strings.HasPrefix(part, keyDir) }
 
 // clusterPath is the only path of a backup: the id of its cluster. Unlike the name of the program, all versions of
 // restic keep that when they copy or tag a snapshot.

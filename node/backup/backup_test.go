@@ -322,6 +322,8 @@ func TestRefusals(t *testing.T) {
 		"a bucket, no credentials":   {Place{Repository: "s3:host/bucket", Password: "correct horse"}, model.CodeInvalid},
 		"a host that is an option":   {Place{Repository: "sftp:-oProxyCommand=x:/backup", Password: "correct horse"}, model.CodeInvalid},
 		"other files are there":      {Place{Repository: dir, Password: "correct horse"}, model.CodeConflict},
+		"a space that restic drops":  {Place{Repository: t.TempDir(), Password: "correct horse "}, model.CodeInvalid},
+		"a byte order mark":          {Place{Repository: t.TempDir(), Password: "\ufeffcorrect horse"}, model.CodeInvalid},
 		"a wrong password":           {Place{Repository: good.Repository, Password: "battery staple"}, model.CodeDenied},
 	} {
 		if _, err := m.Create(t.Context(), c.at, 0, quiet); model.CodeOf(err) != c.code {

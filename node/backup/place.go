@@ -87,6 +87,10 @@ func (p Place) create(ctx context.Context, storage restic.Storage, report func(s
 	if len(p.Password) < minPassword {
 		return nil, model.Errorf(model.CodeInvalid, "the password is too short").Because("whoever has the backups can try many").Try("use at least %d characters", minPassword)
 	}
+	if strings.TrimSpace(strings.TrimPrefix(p.Password, "\ufeff")) != p.Password {
+		return nil, model.Errorf(model.CodeInvalid, "the password begins or ends with white space, or a byte order mark").
+			Because("restic drops that when it reads a password file, so it could not open these backups").Try("remove it")
+	}
 	repo, err := restic.Create(ctx, storage, p.Password)
 	if err == nil {
 		report("made a new repository in " + p.Repository)

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"maps"
 	"slices"
 	"strings"
@@ -28,7 +29,8 @@ type Restored struct {
 	Backup
 	Apps    int      `json:"apps"`
 	Volumes []string `json:"volumes,omitempty"`
-	Empty   []string `json:"empty,omitempty"`  // volumes that the backup does not have
+	Empty   []string `json:"empty,omitempty"`  // volumes that the backup does not have, or that were left out
+	Spread  []string `json:"spread,omitempty"` // local volumes, if they were on more machines than run apps here
 	Ran     []string `json:"ran,omitempty"`    // apps that run once, and do not run again
 	Frozen  []string `json:"frozen,omitempty"` // apps whose command after the copy had not run when their volumes were copied
 	VIP     string   `json:"vip,omitempty"`    // that the other cluster had, and this one does not have
@@ -39,9 +41,13 @@ type Restored struct {
 
 // Restore fills this cluster, which must be empty, from a backup: that with the id, or the newest if
 // id is empty and that is beyond doubt. The cluster keeps its own identity, CA and nodes. Apps
-// start when everything is here.
-func (s *Service) Restore(ctx context.Context, p Place, id string, report func(string)) (Restored, error) {
-	return s.read(ctx, p, id, "", report, (*reader).restore)
+// start when everything is here. The volumes named in without begin empty; a name that the backup does not know is
+// an error with CodeNotFound.
+func (s *Service) Restore(ctx context.Context, p Place, id string, report func(string), without ...string) (Restored, error) {
+	return s.read(ctx, p, id, "", report, func(r *reader, ctx context.Context, out *Restored) error {
+		r.without = without
+		return r.restore(ctx, out)
+	})
 }
 
 // RestoreVolume adds one volume of a backup to this cluster, as a snapshot with the time of the backup in its name.
@@ -177,6 +183,8 @@ type reader struct {
 	files  map[string]restic.File
 	place  Place
 	named  bool // the user has chosen the backup, and so accepts that it is not complete
+
+	without []string // volumes that are left out
 }
 
 func (r *reader) restore(ctx context.Context, out *Restored) error {
@@ -194,6 +202,11 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 		return err
 	}
 	then := store.Snapshot()
+	keys, err := r.keys(ctx, out)
+	if err != nil {
+		return err
+	}
+	allKeys := !slices.ContainsFunc(slices.Concat(out.Missing, out.Damaged), IsKey)
 	unsure := false // whether the state may have the volumes after an error
 	volumes, err := r.volumes(ctx, then, out)
 	if err == nil {
@@ -201,8 +214,12 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 	}
 	if err == nil {
 		r.report(fmt.Sprintf("restoring the state of %s", head.Time.Local().Format(time.DateTime)))
-		allKeys := !slices.ContainsFunc(out.Missing, func(part string) bool { return strings.HasPrefix(part, keyDir) })
-		unsure, err = r.commit(ctx, head, store, volumes, withoutData(then, out), allKeys)
+		for id, key := range keys {
+			err = errors.Join(err, r.Keys.AddSealKey(id, key))
+		}
+		if err == nil {
+			unsure, err = r.commit(ctx, head, store, volumes, withoutData(then, out), allKeys)
+		}
 	}
 	if unsure {
 		for _, v := range volumes {
@@ -219,11 +236,35 @@ func (r *reader) restore(ctx context.Context, out *Restored) error {
 	}
 	out.Apps, out.Tokens, out.VIP = state.Apps.Count(then), state.APITokens.Count(then), command.OtherVIP(r.Store.Snapshot(), then)
 	out.Frozen, out.Unscheduled = frozenIn(then, out.Volumes), hasSchedule(then) && !hasSchedule(r.Store.Snapshot())
+	out.Spread = spread(then, r.Store.Snapshot())
+	if err = r.reseal(ctx); !allKeys && errors.Is(err, fs.ErrNotExist) { // the result names the key
+		err = nil
+	}
 	// Parts that were here for more than an hour before the state named them may be gone.
-	if err := errors.Join(r.reseal(ctx), r.images(ctx, out)); err != nil {
+	if err := errors.Join(err, r.images(ctx, out)); err != nil {
 		return model.Errorf(model.CodeUnavailable, "the cluster was restored, but not completely").Because("%v", err).Try("see what is missing: appliance doctor")
 	}
 	return nil
+}
+
+// spread returns the local volumes of a backup if they were on more machines than run apps now.
+func spread(then, now *state.Snapshot) (volumes []string) {
+	machines := map[string]bool{}
+	for v := range state.Volumes.All(then) {
+		if v.Local {
+			volumes, machines[v.Primary] = append(volumes, v.Name), true
+		}
+	}
+	have := 0
+	for n := range state.Nodes.All(now) {
+		if n.RunsApps() && n.Status == model.NodeReady {
+			have++
+		}
+	}
+	if len(machines) <= max(have, 1) {
+		return nil
+	}
+	return volumes
 }
 
 func hasSchedule(s *state.Snapshot) bool {
@@ -311,13 +352,45 @@ func (r *reader) state(ctx context.Context) (archive.Header, *state.Store, error
 	return head, store, nil
 }
 
+// keys reads those of the secrets, by id. Of a named backup it leaves out damaged ones: all backups share them.
+func (r *reader) keys(ctx context.Context, out *Restored) (map[string][]byte, error) {
+	keys := map[string][]byte{}
+	for name, f := range r.files {
+		if !IsKey(name) {
+			continue
+		}
+		key, err := io.ReadAll(r.repo.Read(ctx, f))
+		switch damaged := errors.Is(err, restic.ErrDamaged); {
+		case damaged && r.named:
+			out.Damaged = append(out.Damaged, name)
+		case damaged:
+			return nil, model.Errorf(model.CodeInvalid, "a key of secrets is damaged in backup %s", out.ID).Because("%s: %v", name, err).
+				Try("to do without it, and set its secrets again: appliance backup restore %s %s", r.place.Repository, out.ID)
+		case err != nil:
+			return nil, err
+		default:
+			keys[strings.TrimPrefix(name, keyDir)] = key
+		}
+	}
+	return keys, nil
+}
+
 // volumes makes the volumes of the backup on this master. The state does not have them yet.
 func (r *reader) volumes(ctx context.Context, then *state.Snapshot, out *Restored) (made []model.Volume, err error) {
+	for _, name := range r.without {
+		if state.Volumes.Get(then, name) == nil {
+			return nil, model.Errorf(model.CodeNotFound, "backup %s has no volume %s", out.ID, name).Try("correct --without; nothing was changed")
+		}
+	}
 	for v := range state.Volumes.All(then) {
 		next := r.Volumes.Empty(v.Name)
-		if f, ok := r.files[volumeDir+v.Name+volumeExt]; ok {
+		if f, ok := r.files[volumeDir+v.Name+volumeExt]; ok && !slices.Contains(r.without, v.Name) {
 			r.report("restoring volume " + v.Name)
-			if next, err = r.Volumes.Restore(ctx, v.Name, r.repo.Read(ctx, f)); err != nil {
+			if next, err = r.Volumes.Restore(ctx, v.Name, r.repo.Read(ctx, f)); errors.Is(err, restic.ErrDamaged) {
+				return made, model.Errorf(model.CodeInvalid, "volume %s is damaged in backup %s", v.Name, out.ID).Because("%v", err).
+					Try("try another backup, but they share data that has not changed. To restore the rest, with that volume empty: appliance backup restore %s %s --without %s",
+						r.place.Repository, out.ID, strings.Join(slices.Concat(r.without, []string{v.Name}), ","))
+			} else if err != nil {
 				return made, err
 			}
 			out.Volumes = append(out.Volumes, v.Name)
@@ -395,19 +468,6 @@ func frozenIn(then *state.Snapshot, volumes []string) (apps []string) {
 // commit replaces the state, and adds the volumes in the same entry: else apps would start with
 // empty ones.
 func (r *reader) commit(ctx context.Context, head archive.Header, then *state.Store, volumes []model.Volume, again []string, allKeys bool) (unsure bool, err error) {
-	for name, f := range r.files {
-		id, ok := strings.CutPrefix(name, keyDir)
-		if !ok {
-			continue
-		}
-		key, err := io.ReadAll(r.repo.Read(ctx, f))
-		if err == nil {
-			err = r.Keys.AddSealKey(id, key)
-		}
-		if err != nil {
-			return false, err
-		}
-	}
 	id := pki.ShortID()
 	defer func() {
 		if err != nil && !unsure { // an entry that is on its way needs the pieces

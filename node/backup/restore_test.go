@@ -297,25 +297,7 @@ func TestDamagedImageDoesNotPreventARestore(t *testing.T) {
 			lost.volume(t, "shop", "text")
 			layer, other := imageDir+string(lost.image(t, "web", "layer")[0]), lost.image(t, "db", "intact")[0]
 			lost.create(t, at, 0)
-			repo, err := at.open(ctx, quiet)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer repo.Close()
-			all, _ := repo.Snapshots(ctx)
-			files, err := repo.Files(ctx, all[0])
-			if err := errors.Join(err, damage(repo, files, layer)); err != nil {
-				t.Fatal(err)
-			}
-			all[0].Time = time.Now()
-			made, err := repo.Prepare(ctx, all[0], files)
-			if err == nil {
-				made, err = repo.Commit(ctx, made)
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			id := describe(made).ID
+			id := changed(t, at, func(repo *restic.Repository, files map[string]restic.File) error { return damage(repo, files, layer) })
 			if _, err := next.Restore(ctx, at, "", quiet); err == nil || !strings.Contains(err.Error(), at.Repository+" "+id) {
 				t.Errorf("without an id: %v", err)
 			}
@@ -429,6 +411,89 @@ func TestRestoreThatFailsLeavesNoStagedState(t *testing.T) {
 		_, err := next.Restore(ctx, at, "", quiet)
 		if left := state.Staged.Count(next.Cluster.Store.Snapshot()); err == nil || left > 0 {
 			t.Errorf("refused %v: %d pieces are left after %v", refused, left, err)
+		}
+	}
+}
+
+// changed stores the first backup again as the newest, with other files, and returns its id.
+func changed(t *testing.T, at Place, change func(*restic.Repository, map[string]restic.File) error) string {
+	ctx := t.Context()
+	repo, err := at.open(ctx, quiet)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer repo.Close()
+	all, _ := repo.Snapshots(ctx)
+	files, err := repo.Files(ctx, all[0])
+	if err := errors.Join(err, change(repo, files)); err != nil {
+		t.Fatal(err)
+	}
+	all[0].Time = time.Now()
+	made, err := repo.Prepare(ctx, all[0], files)
+	if err == nil {
+		made, err = repo.Commit(ctx, made)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return describe(made).ID
+}
+
+// All backups share the data of a volume that has not changed, and the keys. No other backup helps then.
+func TestDamagedVolumeOrKeyDoesNotPreventARestore(t *testing.T) {
+	ctx, at := t.Context(), Place{Repository: t.TempDir(), Password: "correct horse"}
+	lost, next := newMaster(t, "lost"), newMaster(t, "next")
+	for _, name := range []string{"blog", "shop", "wiki"} {
+		lost.volume(t, name, "text")
+	}
+	lost.secret(t, "pw", "hunter2")
+	lost.create(t, at, 0)
+	id := changed(t, at, func(_ *restic.Repository, files map[string]restic.File) error {
+		for name := range files {
+			if IsKey(name) || strings.Contains(name, "shop") || strings.Contains(name, "wiki") {
+				files[name] = restic.File{Size: 5, Pieces: []restic.ID{{1}}}
+			}
+		}
+		return nil
+	})
+	for _, c := range []struct {
+		id      string
+		without []string
+		advice  string
+	}{
+		{"", nil, at.Repository + " " + id},
+		{id, nil, id + " --without shop"},
+		{id, []string{"shop"}, id + " --without shop,wiki"},
+		{id, []string{"shop", "wiki", "typo"}, "no volume typo"},
+	} {
+		if _, err := next.Restore(ctx, at, c.id, quiet, c.without...); err == nil || !strings.Contains(err.Error(), c.advice) {
+			t.Fatalf("%+v: %v", c, err)
+		}
+	}
+	out, err := next.Restore(ctx, at, id, quiet, "shop", "wiki")
+	if err != nil || !slices.Equal(out.Empty, []string{"shop", "wiki"}) || len(out.Damaged) != 1 || !IsKey(out.Damaged[0]) {
+		t.Fatalf("%+v %v", out, err)
+	}
+	if next.content(t, "blog") != "text" || next.content(t, "shop") != "" || state.Secrets.Get(next.Store.Snapshot(), "pw") == nil {
+		t.Error("the rest is not restored")
+	}
+}
+
+// The instances of a database that copies its own data would all get the disk of the first machine.
+func TestRestoreNamesLocalVolumesThatWillShareADisk(t *testing.T) {
+	at, lost := Place{Repository: t.TempDir(), Password: "correct horse"}, newMaster(t, "lost")
+	names := []string{"db-0", "db-1"}
+	for _, name := range names {
+		lost.Must(&command.PutVolume{Volume: model.Volume{Name: name, Local: true, Primary: "of-" + name}})
+	}
+	lost.create(t, at, 0)
+	for agents, want := range [][]string{names, names, nil} {
+		next := newMaster(t, "next")
+		for i := range agents {
+			next.Must(&command.RegisterNode{Node: model.Node{ID: fmt.Sprint("n", i), Name: fmt.Sprint("ms", i), Role: model.RoleAgent, Status: model.NodeReady, Level: command.Speaks}})
+		}
+		if out, err := next.Restore(t.Context(), at, "", quiet); err != nil || !slices.Equal(out.Spread, want) {
+			t.Errorf("with %d agents: %+v %v", agents, out, err)
 		}
 	}
 }

@@ -187,7 +187,7 @@ func present(snap *state.Snapshot, id string) *model.Node {
 func (c *Service) volumes(snap *state.Snapshot) (out []doctor.Volume, b doctor.Backup) {
 	_, possible := c.Members.CountMasters()
 	cluster := c.Members.Cluster()
-	b = doctor.Backup{At: cluster.BackedUp, Every: cluster.BackupEvery.D(), Failed: cluster.BackupFailed}
+	b = doctor.Backup{At: cluster.BackedUp, Every: cluster.BackupEvery.D(), Failed: cluster.BackupFailed, Scheduled: cluster.Scheduled}
 	for row := range state.Volumes.All(snap) {
 		if row.Local { // neither copies nor backups are expected
 			continue

@@ -244,7 +244,7 @@ func (v Volume) remedies() string {
 		fix += "continue with an older copy, if " + v.Behind[0] + " has one: appliance volumes move " + v.Name + " " + v.Behind[0] + " --accept-risk=lose-writes; or "
 	}
 	return fix + "get it back from a snapshot: appliance volumes restore NAME SNAPSHOT; a backup gives you one: appliance backup restore REPOSITORY --volume " +
-		v.Name + "; or stop its apps and give it up: appliance volumes rm " + v.Name
+		v.Name + "; or scale its apps to 0 and give it up: appliance volumes rm " + v.Name
 }
 
 // some lists the first names.
@@ -256,8 +256,21 @@ func some(names []string) string {
 }
 
 func checkBackup(s *Sample, _ Previous) []Finding {
-	b, age := s.Backup, s.Now.Sub(s.Backup.At)
-	f := Finding{Code: OldBackup, Severity: Warning, What: LastBackup(b.At, s.Now)}
+	if out := judgeBackup(s.Backup, s.Now); out != nil || s.Backup.Scheduled.Where == "" {
+		return out
+	}
+	own := s.Backup.Scheduled
+	out := judgeBackup(Backup{At: own.At, Every: s.Backup.Every, Failed: own.Failed}, s.Now)
+	for i := range out {
+		out[i].What = "in " + own.Where + ", " + out[i].What
+		out[i].Fix = strings.ReplaceAll(out[i].Fix, "REPOSITORY", own.Where)
+	}
+	return out
+}
+
+func judgeBackup(b Backup, now time.Time) []Finding {
+	age := now.Sub(b.At)
+	f := Finding{Code: OldBackup, Severity: Warning, What: LastBackup(b.At, now)}
 	switch {
 	case b.Failed != "":
 		f.What, f.Why = "a backup has failed; "+f.What, b.Failed
@@ -271,7 +284,7 @@ func checkBackup(s *Sample, _ Previous) []Finding {
 		}
 		f.Why = "by the schedule, at most " + Ago(b.Every) + " are between two"
 		f.Fix = "see why on the master that makes them: journalctl -u appliance-backup; if that one is gone: appliance backup schedule REPOSITORY"
-	case b.Since.IsZero() || s.Now.Sub(b.Since) < backupWarn || age < backupWarn:
+	case b.Since.IsZero() || now.Sub(b.Since) < backupWarn || age < backupWarn:
 		return nil
 	default:
 		f.Why = "copies on several masters do not help against deleted data, or the loss of all machines"

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"appliance/raft/model"
 	"appliance/sched"
 
 	"pgregory.net/rapid"
@@ -111,6 +112,15 @@ func TestExamine(t *testing.T) {
 		}, "D054 warning"},
 		{"never a backup", func(s *Sample) { s.Backup.Since = t0.Add(-10 * 24 * time.Hour) }, "D054 warning"},
 		{"a failed backup", func(s *Sample) { s.Backup = Backup{At: t0.Add(-time.Minute), Failed: "the disk is full"} }, "D054 warning"},
+		{"a failed schedule, then a backup elsewhere", func(s *Sample) {
+			s.Backup = Backup{At: t0, Every: time.Hour, Scheduled: model.Backups{Where: "sftp://far", At: t0, Failed: "no login"}}
+		}, "D054 warning"},
+		{"a late schedule, and backups elsewhere", func(s *Sample) {
+			s.Backup = Backup{At: t0, Every: time.Hour, Scheduled: model.Backups{Where: "sftp://far", At: t0.Add(-3 * time.Hour)}}
+		}, "D054 warning"},
+		{"a schedule that works", func(s *Sample) {
+			s.Backup = Backup{At: t0, Every: time.Hour, Scheduled: model.Backups{Where: "sftp://far", At: t0.Add(-time.Hour)}}
+		}, ""},
 		{"an hourly backup in progress", func(s *Sample) { s.Backup = Backup{At: t0.Add(-100 * time.Minute), Every: time.Hour} }, ""},
 		{"an hourly backup is left out", func(s *Sample) { s.Backup = Backup{At: t0.Add(-3 * time.Hour), Every: time.Hour} }, "D054 warning"},
 		{"a nightly backup is left out", func(s *Sample) { s.Backup = Backup{At: t0.Add(-37 * time.Hour), Every: 24 * time.Hour} }, "D054 warning"},

@@ -1,6 +1,10 @@
 package doctor
 
-import "time"
+import (
+	"time"
+
+	"appliance/raft/model"
+)
 
 // Sample is what a node knows about itself and the cluster at one moment. Zero
 // parts are unknown and not examined.
@@ -44,6 +48,8 @@ type Backup struct {
 	Since  time.Time     // when the oldest volume was made; zero: there is no volume
 	Every  time.Duration // the longest time between scheduled ones; 0: there is no schedule
 	Failed string        // why the last attempt has failed
+
+	Scheduled model.Backups // those in the repository of the schedule; zero if that is not known
 }
 
 // Volume is a shared volume of the cluster.

@@ -131,6 +131,11 @@ func (c *RecordBackup) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 		} else {
 			what = "has a failed backup in " + c.Where + ": " + c.Failed
 		}
+		if s := &next.Scheduled; s.Where != "" && s.Where == c.Where {
+			if s.Failed = c.Failed; c.Failed == "" {
+				s.At = c.At
+			}
+		}
 		state.Clusters.Put(tx, index, &next)
 		record(tx, index, c.At, "cluster", next.Name, what, nil)
 	}
@@ -139,13 +144,17 @@ func (c *RecordBackup) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 
 // ExpectBackups stores how often a master makes backups, for the doctor. A failure before it is forgotten.
 type ExpectBackups struct {
-	Every model.Duration `json:"every"` // see model.Cluster
+	Every model.Duration `json:"every"`                      // see model.Cluster
+	Where string         `json:"where,omitempty" level:"13"` // the repository, in which the last backup was just made
 }
 
 func (c *ExpectBackups) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	for _, old := range collect(state.Clusters.All(&tx.Snapshot)) {
 		next := *old
 		next.BackupEvery, next.BackupFailed = c.Every, ""
+		if next.Scheduled = (model.Backups{}); c.Where != "" {
+			next.Scheduled = model.Backups{Where: c.Where, At: next.BackedUp}
+		}
 		state.Clusters.Put(tx, index, &next)
 	}
 	return nil, nil
@@ -153,6 +162,9 @@ func (c *ExpectBackups) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 
 // LevelBackupSchedule is the protocol level from which on the cluster knows the schedule and failures of backups.
 const LevelBackupSchedule = 6
+
+// LevelScheduledWhere is that from which on it knows the repository of the schedule.
+const LevelScheduledWhere = 13
 
 // SetVIPHolder stores which node holds the VIP.
 type SetVIPHolder struct {

@@ -209,6 +209,7 @@ func restoreCluster(tx *state.Tx, index uint64, from *state.Snapshot) {
 		next.Generation, next.GenerationProof = now.Generation, now.GenerationProof
 		if now.Protocol() >= LevelBackupSchedule {
 			next.BackedUp, next.BackupFailed, next.BackupEvery = now.BackedUp, now.BackupFailed, now.BackupEvery
+			next.Scheduled = now.Scheduled
 		}
 		state.Clusters.Put(tx, index, &next)
 	}

@@ -58,6 +58,16 @@ type Cluster struct {
 	BackupFailed string `json:"backupFailed,omitempty" level:"6"`
 	// BackupEvery is the longest time between two scheduled backups; 0: there is no schedule. Written by ExpectBackups.
 	BackupEvery Duration `json:"backupEvery,omitempty" level:"6"`
+	// Scheduled is about the repository of the schedule alone, so that backups to others do not hide its failure. Written
+	// by ExpectBackups and RecordBackup.
+	Scheduled Backups `json:"scheduled,omitzero" level:"13"`
+}
+
+// Backups is what is known of those in one repository. At and Failed are like BackedUp and BackupFailed of Cluster.
+type Backups struct {
+	Where  string    `json:"where"`
+	At     time.Time `json:"at,omitzero"`
+	Failed string    `json:"failed,omitempty"`
 }
 
 // Divergence is a replica whose state differs although it has applied the same log.
