@@ -671,10 +671,12 @@ func TestQuietLogBeginsAndFails(t *testing.T) {
 }
 
 // raiseLevel lets the cluster use everything that this release can do.
-func raiseLevel(h *fixture) {
+func raiseLevel(h *fixture) { raiseLevelTo(h, command.Speaks) }
+
+func raiseLevelTo(h *fixture, level int) {
 	var nodes []command.NodeLevel
 	for n := range state.Nodes.All(h.Store.Snapshot()) {
 		nodes = append(nodes, command.NodeLevel{Node: n.ID, Level: command.Speaks})
 	}
-	h.Must(&command.RaiseLevel{Level: command.Speaks, Nodes: nodes})
+	h.Must(&command.RaiseLevel{Level: level, Nodes: nodes})
 }

@@ -58,6 +58,17 @@ func TestBackupElsewhereDoesNotHideAFailedSchedule(t *testing.T) {
 	expect(model.Backups{})
 }
 
+// Masters of the previous release would stop at a field that they do not know.
+func TestScheduleDuringAnUpgradeIsStoredWithoutItsRepository(t *testing.T) {
+	h := newFixture(t)
+	raiseLevelTo(h, command.LevelScheduledWhere-1)
+	resp := h.call(t, http.MethodPost, "/backups/schedule", `{"every": "1h", "where": "sftp://far"}`, nil)
+	c := slices.Collect(state.Clusters.All(h.Store.Snapshot()))[0]
+	if resp.StatusCode != http.StatusOK || c.BackupEvery != model.Duration(time.Hour) || c.Scheduled != (model.Backups{}) {
+		t.Errorf("status %d, every %s, %+v", resp.StatusCode, c.BackupEvery, c.Scheduled)
+	}
+}
+
 // A master that stops still answers while it hands its volumes over. A backup that began then would leave its lock.
 func TestNoBackupBeginsDuringAStop(t *testing.T) {
 	h := newFixture(t)
