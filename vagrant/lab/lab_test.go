@@ -309,7 +309,7 @@ func killAndRestart(t *testing.T, l *Lab) {
 	}
 	eventually(t, "restart", func() error { return reach(t, l, "ms1", "ms2") })
 	_, after := serviceOf(t, l, "ms2")
-	if after.State != "running" || after.Restarts != before.Restarts+1 || after.Pid == before.Pid || after.LastExit != "killed by killed" {
+	if after.State != "running" || after.Restarts != before.Restarts+1 || after.Pid == before.Pid || after.LastExit != "killed by SIGKILL" {
 		t.Errorf("before %+v\nafter %+v", before, after)
 	}
 	if out, _ := l.Output(t.Context(), "ms2", "sh", "-c", "pgrep -xc sleep"); strings.TrimSpace(string(out)) != "2" {

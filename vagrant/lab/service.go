@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -10,6 +11,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 const (
@@ -198,7 +201,7 @@ func (s *service) failed(err error) {
 
 func describe(w syscall.WaitStatus) string {
 	if w.Signaled() {
-		return "killed by " + w.Signal().String()
+		return "killed by " + cmp.Or(unix.SignalName(w.Signal()), w.Signal().String())
 	}
 	return fmt.Sprintf("exit %d", w.ExitStatus())
 }
