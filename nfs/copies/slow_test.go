@@ -301,6 +301,7 @@ func TestBatchesAreSmallWhileACopyCatchesUp(t *testing.T) {
 		if err = errors.Join(err, p.volume.FlushLarge()); err != nil {
 			t.Fatal(err)
 		}
+		p.volume.Position() // waits for a checkpoint that has taken the write, and not shipped it yet
 		p.mu.Lock()
 		if small && p.last.last < lsn {
 			t.Error("the write waits for more")
