@@ -69,6 +69,25 @@ func terminate(pids []int) {
 	}
 }
 
+// killFamilies kills processes and their offspring, also those that start meanwhile. A child in a session of its own is found
+// only by its parent. So all are stopped first, and reaper, which gets the orphans if it is among them, is killed last: only
+// SIGKILL ends a fork that is under way.
+func killFamilies(pids []int, reaper int) {
+	signalAll := func(sig syscall.Signal, except int) {
+		for more := pids; len(more) > 0; pids = append(pids, more...) {
+			for _, pid := range more {
+				if pid != except {
+					_ = syscall.Kill(pid, sig) // it may have ended
+				}
+			}
+			more = offspring(pids...)
+		}
+	}
+	signalAll(syscall.SIGSTOP, 0)
+	signalAll(syscall.SIGKILL, reaper)
+	signalAll(syscall.SIGKILL, 0)
+}
+
 func kill(pids []int) {
 	for _, pid := range pids {
 		_ = syscall.Kill(pid, syscall.SIGKILL) // it may have ended

@@ -122,9 +122,10 @@ func (p *process) start(ctx context.Context) error {
 		select {
 		case <-ended:
 			return nil // wait reports how
-		case <-ctx.Done():
-			return ctx.Err()
 		case <-time.After(time.Millisecond):
+		}
+		if ctx.Err() != nil && p.pid() != 0 { // before that neither remove nor the next agent would find the warden
+			return ctx.Err()
 		}
 	}
 }
@@ -226,10 +227,11 @@ func (p *process) remove(context.Context) error {
 	}
 	// If the warden was killed, its pid may be that of another process by now, unless its session still has a member.
 	own := func(pid int) bool { return slices.Contains(leaders, pid) || p.started(pid) }
-	if warden, _ := p.recorded(wardenFile); warden > 1 && (p.pid() != 0 || slices.ContainsFunc(offspring(warden), own)) {
+	warden, _ := p.recorded(wardenFile)
+	if warden > 1 && (p.pid() != 0 || birth(warden) == "" && slices.ContainsFunc(offspring(warden), own)) {
 		leaders = append(leaders, warden)
 	}
-	kill(append(offspring(leaders...), leaders...))
+	killFamilies(leaders, warden)
 	return nil
 }
 

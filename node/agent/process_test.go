@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -91,6 +92,58 @@ func TestCommandTaskThatIsStoppedWhileItStartsEnds(t *testing.T) {
 	b.start()
 	b.state("f-1", model.TaskKilled)
 	b.ended(pid)
+}
+
+// The request to stop cancels the start, which may have left a warden that has not written its pid yet.
+func TestCommandWhoseStartIsCanceledIsRemoved(t *testing.T) {
+	p := newProcess(Config{Dir: t.TempDir()}, model.Task{ID: "f-1", Foreign: &model.ForeignTask{}}, model.AppSpec{Shell: "exec sleep 30"})
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := p.start(ctx); err != nil && !errors.Is(err, context.Canceled) {
+		t.Fatal(err)
+	}
+	if p.pid() == 0 {
+		t.Error("the warden cannot be found")
+	}
+	removeAll(t, p)
+}
+
+func TestRemovalFindsChildrenThatStartMeanwhile(t *testing.T) {
+	for _, c := range []struct {
+		escape     string
+		wardenEnds bool
+	}{{"", false}, {"setsid ", false}, {"", true}} {
+		shell := "for i in $(seq 2000); do " + c.escape + "sleep 100 & [ $i = 20 ] && touch busy; done; wait"
+		p := newProcess(Config{Dir: t.TempDir()}, model.Task{ID: "f-1", Foreign: &model.ForeignTask{}}, model.AppSpec{Shell: shell})
+		if err := p.start(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		for _, err := os.Stat(p.dir + "/busy"); err != nil && p.pid() != 0; _, err = os.Stat(p.dir + "/busy") {
+			time.Sleep(time.Millisecond)
+		}
+		if warden := p.pid(); c.wardenEnds && warden != 0 {
+			kill([]int{warden})
+			_, _ = p.wait(t.Context())
+		}
+		removeAll(t, p)
+	}
+}
+
+// removeAll removes a task, and waits until none of its processes is left.
+func removeAll(t *testing.T, p *process) {
+	t.Helper()
+	if err := p.remove(t.Context()); err != nil {
+		t.Error(err)
+	}
+	for end := time.Now().Add(20 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+		left := slices.DeleteFunc(offspring(0), func(pid int) bool { return !p.started(pid) })
+		if len(left) == 0 && p.pid() == 0 {
+			return
+		} else if time.Now().After(end) {
+			kill(left)
+			t.Fatalf("%d processes still run: %s", len(left), p.job.Args)
+		}
+	}
 }
 
 // escapes are the ways in which a program gets out of the group of its task, or hides that it belongs there.
@@ -227,13 +280,18 @@ func TestSessionWithThePidOfAnEndedWardenIsNotKilled(t *testing.T) {
 	}
 }
 
-// A command that has left the session does not keep the pid of its killed warden from being used again.
+// A command that has left the session does not keep the pid of its killed warden from being used again. That may be by an
+// agent, whose checks have the environment of the task.
 func TestProcessWithThePidOfAKilledWardenIsNotKilled(t *testing.T) {
 	p := newProcess(Config{Dir: t.TempDir()}, model.Task{ID: "f-1"}, model.AppSpec{})
-	own, other := exec.Command("sleep", "30"), exec.Command("sleep", "30")
-	own.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	own, other := exec.Command("sleep", "30"), exec.Command("sh", "-c", "MESOS_SANDBOX=$0 sleep 30 & exec sleep 30", p.dir)
+	own.SysProcAttr, other.SysProcAttr = &syscall.SysProcAttr{Setsid: true}, &syscall.SysProcAttr{Setsid: true}
 	if err := errors.Join(os.MkdirAll(p.dir, 0o700), own.Start(), other.Start()); err != nil {
 		t.Fatal(err)
+	}
+	defer syscall.Kill(-other.Process.Pid, syscall.SIGKILL)
+	for !slices.ContainsFunc(offspring(other.Process.Pid), p.started) {
+		time.Sleep(time.Millisecond)
 	}
 	if err := errors.Join(record(p.file(commandFile), own.Process.Pid), writeFile(p.file(wardenFile), []byte(strconv.Itoa(other.Process.Pid)+" earlier")),
 		p.remove(t.Context())); err != nil {
