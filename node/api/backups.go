@@ -20,19 +20,14 @@ import (
 type Backups interface {
 	Create(ctx context.Context, at backup.Place, keep int, report func(string)) (backup.Backup, error)
 	List(ctx context.Context, at backup.Place, report func(string)) ([]backup.Backup, error)
-	Restore(ctx context.Context, at backup.Place, id string, report func(string), without ...string) (backup.Restored, error)
-	RestoreVolume(ctx context.Context, at backup.Place, id, volume string, report func(string)) (backup.Restored, error)
+	Restore(ctx context.Context, at backup.Place, what backup.Selection, report func(string)) (backup.Restored, error)
 }
 
 // BackupRequest is the body of all requests for backups.
 type BackupRequest struct {
 	backup.Place
-	ID   string `json:"id,omitempty"`   // of the backup to restore; empty: the newest
-	Keep int    `json:"keep,omitempty"` // how many backups to keep; 0: all
-	// Volume is the only one to restore; empty: the whole cluster.
-	Volume string `json:"volume,omitempty"`
-	// Without are volumes that begin empty when the whole cluster is restored.
-	Without []string `json:"without,omitempty"`
+	backup.Selection
+	Keep int `json:"keep,omitempty"` // how many backups to keep; 0: all
 }
 
 // BackupSchedule is the body of POST /backups/schedule, which tells the doctor what to expect. The answer is the
@@ -89,14 +84,9 @@ func (s *Server) backupRoutes() {
 	steps(s, "/backups/list", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
 		return s.Backups.List(ctx, req.Place, report)
 	})
-	steps(s, "/backups/restore", func(ctx context.Context, req *BackupRequest, report func(string)) (_ any, err error) {
-		var out backup.Restored
+	steps(s, "/backups/restore", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
 		began := time.Now()
-		if req.Volume != "" {
-			out, err = s.Backups.RestoreVolume(ctx, req.Place, req.ID, req.Volume, report)
-		} else {
-			out, err = s.Backups.Restore(ctx, req.Place, req.ID, report, req.Without...)
-		}
+		out, err := s.Backups.Restore(ctx, req.Place, req.Selection, report)
 		if err == nil {
 			s.awaitRestored(ctx, began, report, out.Volumes...)
 		}

@@ -199,10 +199,10 @@ func TestBackupWithTooLargeAStateIsNotComplete(t *testing.T) {
 	if err != nil || !slices.Equal(b.Missing, []string{"state"}) {
 		t.Fatalf("%+v, %v", b, err)
 	}
-	if _, err := next.Restore(t.Context(), at, b.ID, quiet); !strings.Contains(fmt.Sprint(err), "--volume") {
+	if _, err := next.Restore(t.Context(), at, Selection{ID: b.ID}, quiet); !strings.Contains(fmt.Sprint(err), "--volume") {
 		t.Error("all of it:", err)
 	}
-	if out, err := next.RestoreVolume(t.Context(), at, "", "shop", quiet); err != nil || next.content(t, out.Volumes[0]) != "text" {
+	if out, err := next.Restore(t.Context(), at, Selection{Volume: "shop"}, quiet); err != nil || next.content(t, out.Volumes[0]) != "text" {
 		t.Error("its volume:", err)
 	}
 }
@@ -234,7 +234,7 @@ func TestDamagedImageIsTakenFromAnotherMaster(t *testing.T) {
 	if b, err := m.Create(t.Context(), at, 0, quiet); err != nil || len(b.Missing) > 0 {
 		t.Fatalf("%+v %v", b, err)
 	}
-	if _, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil {
+	if _, err := newMaster(t, "next").Restore(t.Context(), at, Selection{}, quiet); err != nil {
 		t.Error(err)
 	}
 }
@@ -258,7 +258,7 @@ func TestImageThatIsDamagedOnTheDiskIsNotCopied(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.create(t, at, 0)
-	if _, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil {
+	if _, err := newMaster(t, "next").Restore(t.Context(), at, Selection{}, quiet); err != nil {
 		t.Errorf("after the repair: %v", err)
 	}
 }
@@ -289,11 +289,11 @@ func TestBackupWithoutAPart(t *testing.T) {
 		t.Fatalf("%+v %v", made, err)
 	}
 	next := newMaster(t, "next")
-	_, err = next.Restore(t.Context(), at, "", quiet)
+	_, err = next.Restore(t.Context(), at, Selection{}, quiet)
 	if model.CodeOf(err) != model.CodeConflict || !strings.Contains(err.Error(), "volumes/away") || !strings.Contains(err.Error(), complete) {
 		t.Fatalf("without an id: %v", err)
 	}
-	out, err := next.Restore(t.Context(), at, made.ID, quiet)
+	out, err := next.Restore(t.Context(), at, Selection{ID: made.ID}, quiet)
 	if err != nil || !slices.Equal(out.Empty, []string{"away"}) || next.content(t, "shop") != "text" || next.content(t, "away") != "" {
 		t.Errorf("%+v %v", out, err)
 	}
@@ -330,7 +330,7 @@ func TestRefusals(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, err := m.Restore(t.Context(), good, "abcdef", quiet); model.CodeOf(err) != model.CodeNotFound {
+	if _, err := m.Restore(t.Context(), good, Selection{ID: "abcdef"}, quiet); model.CodeOf(err) != model.CodeNotFound {
 		t.Errorf("an unknown backup: %v", err)
 	}
 	for _, path := range []string{"data", "index"} {
@@ -339,7 +339,7 @@ func TestRefusals(t *testing.T) {
 		}
 	}
 	next := newMaster(t, "next")
-	if _, err := next.Restore(t.Context(), good, "", quiet); err == nil || !strings.Contains(err.Error(), "damaged") {
+	if _, err := next.Restore(t.Context(), good, Selection{}, quiet); err == nil || !strings.Contains(err.Error(), "damaged") {
 		t.Errorf("a damaged repository: %v", err)
 	}
 	if n := state.KVs.Count(next.Cluster.Store.Snapshot()); n > 0 {
@@ -393,7 +393,7 @@ func TestFullTargetDisk(t *testing.T) {
 	if err != nil || len(list) != 1 {
 		t.Errorf("%+v %v", list, err)
 	}
-	if _, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil {
+	if _, err := newMaster(t, "next").Restore(t.Context(), at, Selection{}, quiet); err != nil {
 		t.Errorf("the earlier backup: %v", err)
 	}
 }
@@ -501,7 +501,7 @@ func TestDamagedListsStopNoOtherBackup(t *testing.T) {
 			if _, err := m.List(t.Context(), at, func(s string) { said = s }); err != nil || strings.Contains(said, advice) != (dir == "snapshots") {
 				t.Errorf("the list says %q, %v", said, err)
 			}
-			if _, err := next.Restore(t.Context(), at, made[0], quiet); err != nil || next.content(t, "shop") != "text" {
+			if _, err := next.Restore(t.Context(), at, Selection{ID: made[0]}, quiet); err != nil || next.content(t, "shop") != "text" {
 				t.Error("it is not restored:", err)
 			}
 			repair := exec.Command("rm", files[0])
@@ -633,14 +633,14 @@ func TestDamagedBackupsReplaceNoIntactOne(t *testing.T) {
 	if c := slices.Collect(state.Clusters.All(m.Cluster.Store.Snapshot()))[0]; !strings.Contains(c.BackupFailed, "damaged files in volumes/shop") {
 		t.Errorf("recorded is %q", c.BackupFailed)
 	}
-	if _, err := next.Restore(t.Context(), at, "", quiet); model.CodeOf(err) != model.CodeConflict || !strings.Contains(err.Error(), intact) {
+	if _, err := next.Restore(t.Context(), at, Selection{}, quiet); model.CodeOf(err) != model.CodeConflict || !strings.Contains(err.Error(), intact) {
 		t.Fatalf("without an id: %v", err)
 	}
-	_, err := m.RestoreVolume(t.Context(), at, "", "wiki", quiet)
+	_, err := m.Restore(t.Context(), at, Selection{Volume: "wiki"}, quiet)
 	if err == nil || !strings.Contains(err.Error(), wiki+" --volume wiki") || !strings.Contains(err.Error(), last+" --volume wiki") {
 		t.Errorf("the advice is not for one volume: %v", err)
 	}
-	if out, err := next.Restore(t.Context(), at, wiki, quiet); err != nil || !slices.Equal(out.Damaged, []string{"volumes/shop"}) || next.content(t, "wiki") != "text" {
+	if out, err := next.Restore(t.Context(), at, Selection{ID: wiki}, quiet); err != nil || !slices.Equal(out.Damaged, []string{"volumes/shop"}) || next.content(t, "wiki") != "text" {
 		t.Errorf("%+v %v", out, err)
 	}
 }
@@ -736,7 +736,7 @@ func TestClustersShareARepository(t *testing.T) {
 	original, trial, next := newMaster(t, "m"), newMaster(t, "m"), newMaster(t, "m")
 	original.volume(t, "shop", "text")
 	theirs := original.create(t, at, 1)
-	if _, err := trial.Restore(t.Context(), at, "", quiet); err != nil {
+	if _, err := trial.Restore(t.Context(), at, Selection{}, quiet); err != nil {
 		t.Fatal(err)
 	}
 	trial.content(t, "shop")
@@ -745,11 +745,11 @@ func TestClustersShareARepository(t *testing.T) {
 	if got := trial.listed(t, at); !slices.Equal(got, []string{theirs, own}) {
 		t.Errorf("there are %v, want %s and %s", got, theirs, own)
 	}
-	_, err := next.Restore(t.Context(), at, "", quiet)
+	_, err := next.Restore(t.Context(), at, Selection{}, quiet)
 	if model.CodeOf(err) != model.CodeConflict || !strings.Contains(err.Error(), theirs) || !strings.Contains(err.Error(), own) {
 		t.Fatalf("without an id: %v", err)
 	}
-	if _, err := next.Restore(t.Context(), at, theirs, quiet); err != nil || next.content(t, "shop") != "text" {
+	if _, err := next.Restore(t.Context(), at, Selection{ID: theirs}, quiet); err != nil || next.content(t, "shop") != "text" {
 		t.Error(err)
 	}
 }
@@ -784,7 +784,7 @@ func TestRepositoryOfRestic(t *testing.T) {
 	if got := m.listed(t, at); !slices.Equal(got, []string{own}) {
 		t.Errorf("there are %v, want %s", got, own)
 	}
-	if out, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil || out.ID != own {
+	if out, err := newMaster(t, "next").Restore(t.Context(), at, Selection{}, quiet); err != nil || out.ID != own {
 		t.Errorf("%+v %v", out, err)
 	}
 }
@@ -886,7 +886,7 @@ func TestDamageInTheRepositoryIsMended(t *testing.T) {
 				t.Error("nothing can be deleted while a backup needs the damaged pack:", err)
 			}
 			m.create(t, at, 1)
-			if _, err := next.Restore(t.Context(), at, "", quiet); err != nil || next.content(t, "shop") != string(noise) {
+			if _, err := next.Restore(t.Context(), at, Selection{}, quiet); err != nil || next.content(t, "shop") != string(noise) {
 				t.Error("it is not restored:", err)
 			}
 			check := exec.Command(program, "--no-cache", "-r", at.Repository, "check", "--read-data")
@@ -918,8 +918,8 @@ func TestFullMasterIsNoFullRepository(t *testing.T) {
 	if err := errors.Join(os.Rename(next.volumes, next.volumes+".old"), os.Symlink(needs.Disk(t, "1g,nr_inodes=4"), next.volumes)); err != nil {
 		t.Fatal(err)
 	}
-	_, whole := next.Restore(t.Context(), at, "", func(string) {})
-	_, one := next.RestoreVolume(t.Context(), at, "", "shop", func(string) {})
+	_, whole := next.Restore(t.Context(), at, Selection{}, func(string) {})
+	_, one := next.Restore(t.Context(), at, Selection{Volume: "shop"}, func(string) {})
 	for _, err := range []error{whole, one} {
 		if err == nil || !strings.Contains(err.Error(), "the disk of this master") {
 			t.Error(err)
@@ -1074,10 +1074,10 @@ func TestMissingMastersAreNoFaultOfTheRepository(t *testing.T) {
 	m.image(t, "web", "layer")
 	m.create(t, at, 0)
 	next.Images = unreplicated{next.Images}
-	_, filled := next.Restore(t.Context(), at, "", quiet)
+	_, filled := next.Restore(t.Context(), at, Selection{}, quiet)
 	m.Service.Sync = func(context.Context) error { return raft.ErrNoLeader }
 	_, created := m.Create(t.Context(), at, 0, quiet)
-	_, restored := m.RestoreVolume(t.Context(), at, "", "data", quiet)
+	_, restored := m.Restore(t.Context(), at, Selection{Volume: "data"}, quiet)
 	for _, err := range []error{filled, created, restored} {
 		if said := fmt.Sprint(err); strings.Contains(said, at.Repository) || !strings.Contains(said, "masters") {
 			t.Error(said)

@@ -259,7 +259,7 @@ func TestVolumeThatIsReplacedDuringABackup(t *testing.T) {
 			if !slices.ContainsFunc(said, func(line string) bool { return strings.Contains(line, "shop") && strings.Contains(line, "meanwhile") }) {
 				t.Errorf("nobody is told: %q", said)
 			}
-			out, err := next.Restore(t.Context(), at, "", quiet)
+			out, err := next.Restore(t.Context(), at, Selection{}, quiet)
 			if want := map[string]string{"test": "new"}[env]; err != nil || next.content(t, "shop") != want || (len(out.Empty) == 1) != (want == "") {
 				t.Errorf("%+v, %v; want %q", out, err, want)
 			}
@@ -308,7 +308,7 @@ func TestVolumeIsCopiedFromItsNextMaster(t *testing.T) {
 	if b, err := m.Create(t.Context(), at, 0, quiet); err != nil || b.Flaws() != "" {
 		t.Fatal(b.Flaws(), err)
 	}
-	if _, err := next.Restore(t.Context(), at, "", quiet); err != nil || next.content(t, "shop") != "text" {
+	if _, err := next.Restore(t.Context(), at, Selection{}, quiet); err != nil || next.content(t, "shop") != "text" {
 		t.Error("it is not restored:", err)
 	}
 }
@@ -394,11 +394,11 @@ func TestRestoreNamesAppsThatMayBeFrozen(t *testing.T) {
 	}
 	lost.Exec = func(context.Context, *model.Task, uint64, []string, io.Writer) (int, error) { return 0, nil }
 	lost.create(t, at, 0)
-	if out, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil || !slices.Equal(out.Frozen, []string{"/test/wiki"}) {
+	if out, err := newMaster(t, "next").Restore(t.Context(), at, Selection{}, quiet); err != nil || !slices.Equal(out.Frozen, []string{"/test/wiki"}) {
 		t.Errorf("all of it: %+v %v", out, err)
 	}
 	for volume, want := range map[string][]string{"wiki": {"/test/wiki"}, "db": nil} {
-		if out, err := lost.RestoreVolume(t.Context(), at, "", volume, quiet); err != nil || !slices.Equal(out.Frozen, want) {
+		if out, err := lost.Restore(t.Context(), at, Selection{Volume: volume}, quiet); err != nil || !slices.Equal(out.Frozen, want) {
 			t.Errorf("%s: %+v %v", volume, out, err)
 		}
 	}

@@ -39,25 +39,20 @@ type Restored struct {
 	Unscheduled bool `json:"unscheduled,omitempty"`
 }
 
-// Restore fills this cluster, which must be empty, from a backup: that with the id, or the newest if
-// id is empty and that is beyond doubt. The cluster keeps its own identity, CA and nodes. Apps
-// start when everything is here. The volumes named in without begin empty; a name that the backup does not know is
-// an error with CodeNotFound.
-func (s *Service) Restore(ctx context.Context, p Place, id string, report func(string), without ...string) (Restored, error) {
-	return s.read(ctx, p, id, "", report, func(r *reader, ctx context.Context, out *Restored) error {
-		r.without = without
-		return r.restore(ctx, out)
-	})
+// Selection says what is restored.
+type Selection struct {
+	ID     string `json:"id,omitempty"`     // of the backup; empty: the newest, if that is beyond doubt
+	Volume string `json:"volume,omitempty"` // the only one; empty: the whole cluster
+	// Without are volumes that begin empty when the whole cluster is restored.
+	Without []string `json:"without,omitempty"`
 }
 
-// RestoreVolume adds one volume of a backup to this cluster, as a snapshot with the time of the backup in its name.
-// Nothing that the cluster has is changed. Without an id it takes the newest backup that has the volume.
-func (s *Service) RestoreVolume(ctx context.Context, p Place, id, volume string, report func(string)) (Restored, error) {
-	return s.read(ctx, p, id, volume, report, func(r *reader, ctx context.Context, out *Restored) error { return r.volume(ctx, volume, out) })
-}
-
-// read finds a backup, and locks it while use runs if it can. volume is empty if all of it is needed.
-func (s *Service) read(ctx context.Context, p Place, id, volume string, report func(string), use func(*reader, context.Context, *Restored) error) (out Restored, err error) {
+// Restore fills this cluster, which must be empty, from a backup. The cluster keeps its own identity, CA and nodes. Apps
+// start when everything is here. The name of a volume that the backup does not know is an error with CodeNotFound.
+//
+// If one volume is selected, it is added to this cluster as a snapshot with the time of the backup in its name, and
+// nothing that the cluster has is changed. Without an id it comes from the newest backup that has it.
+func (s *Service) Restore(ctx context.Context, p Place, what Selection, report func(string)) (out Restored, err error) {
 	repo, err := p.open(ctx, report)
 	if err != nil {
 		return out, err
@@ -65,7 +60,7 @@ func (s *Service) read(ctx context.Context, p Place, id, volume string, report f
 	defer repo.Close()
 	repo.Owner = s.Node
 	err = repo.Reading(ctx, func(ctx context.Context) error {
-		from, err := find(ctx, repo, p, id, volume, report)
+		from, err := find(ctx, repo, p, what.ID, what.Volume, report)
 		if err != nil {
 			return err
 		}
@@ -73,12 +68,16 @@ func (s *Service) read(ctx context.Context, p Place, id, volume string, report f
 		if err != nil {
 			return err
 		}
-		r := &reader{Service: s, repo: repo, report: report, files: files, place: p, named: id != ""}
+		r := &reader{Service: s, repo: repo, report: report, files: files, place: p, what: what}
 		out.Backup = describe(from)
 		if err := r.Sync(ctx); err != nil {
 			return core.Unavailable(err)
 		}
-		return s.Volumes.ExplainFull(use(r, ctx, &out)) // the repository is only read
+		restore := r.cluster
+		if what.Volume != "" {
+			restore = r.volume
+		}
+		return s.Volumes.ExplainFull(restore(ctx, &out)) // the repository is only read
 	})
 	return out, p.explain(err)
 }
@@ -182,12 +181,13 @@ type reader struct {
 	report func(string)
 	files  map[string]restic.File
 	place  Place
-	named  bool // the user has chosen the backup, and so accepts that it is not complete
-
-	without []string // volumes that are left out
+	what   Selection
 }
 
-func (r *reader) restore(ctx context.Context, out *Restored) error {
+// named reports whether the user has chosen the backup, and so accepts that it is not complete.
+func (r *reader) named() bool { return r.what.ID != "" }
+
+func (r *reader) cluster(ctx context.Context, out *Restored) error {
 	if state.Clusters.Get(r.Store.Snapshot(), out.ClusterID) != nil {
 		return model.Errorf(model.CodeConflict, "the backup is of this cluster").Because("a whole backup can only fill a new one").
 			Try("get the data of one volume back with --volume NAME; nothing was changed")
@@ -295,7 +295,8 @@ func (r *reader) discard(ctx context.Context, v model.Volume) error {
 }
 
 // volume restores one volume, with the settings that it had.
-func (r *reader) volume(ctx context.Context, name string, out *Restored) error {
+func (r *reader) volume(ctx context.Context, out *Restored) error {
+	name := r.what.Volume
 	file, err := r.stateFile(ctx, maxStateRead)
 	if err != nil {
 		return err
@@ -361,7 +362,7 @@ func (r *reader) keys(ctx context.Context, out *Restored) (map[string][]byte, er
 		}
 		key, err := io.ReadAll(r.repo.Read(ctx, f))
 		switch damaged := errors.Is(err, restic.ErrDamaged); {
-		case damaged && r.named:
+		case damaged && r.named():
 			out.Damaged = append(out.Damaged, name)
 		case damaged:
 			return nil, model.Errorf(model.CodeInvalid, "a key of secrets is damaged in backup %s", out.ID).Because("%s: %v", name, err).
@@ -377,19 +378,19 @@ func (r *reader) keys(ctx context.Context, out *Restored) (map[string][]byte, er
 
 // volumes makes the volumes of the backup on this master. The state does not have them yet.
 func (r *reader) volumes(ctx context.Context, then *state.Snapshot, out *Restored) (made []model.Volume, err error) {
-	for _, name := range r.without {
+	for _, name := range r.what.Without {
 		if state.Volumes.Get(then, name) == nil {
 			return nil, model.Errorf(model.CodeNotFound, "backup %s has no volume %s", out.ID, name).Try("correct --without; nothing was changed")
 		}
 	}
 	for v := range state.Volumes.All(then) {
 		next := r.Volumes.Empty(v.Name)
-		if f, ok := r.files[volumeDir+v.Name+volumeExt]; ok && !slices.Contains(r.without, v.Name) {
+		if f, ok := r.files[volumeDir+v.Name+volumeExt]; ok && !slices.Contains(r.what.Without, v.Name) {
 			r.report("restoring volume " + v.Name)
 			if next, err = r.Volumes.Restore(ctx, v.Name, r.repo.Read(ctx, f)); errors.Is(err, restic.ErrDamaged) {
 				return made, model.Errorf(model.CodeInvalid, "volume %s is damaged in backup %s", v.Name, out.ID).Because("%v", err).
 					Try("try another backup, but they share data that has not changed. To restore the rest, with that volume empty: appliance backup restore %s %s --without %s",
-						r.place.Repository, out.ID, strings.Join(slices.Concat(r.without, []string{v.Name}), ","))
+						r.place.Repository, out.ID, strings.Join(slices.Concat(r.what.Without, []string{v.Name}), ","))
 			} else if err != nil {
 				return made, err
 			}
@@ -417,7 +418,7 @@ func (r *reader) images(ctx context.Context, out *Restored) error {
 		if _, err := r.Images.Stat(ctx, d); err != nil {
 			_, err := r.Received.Put(d, r.repo.Read(ctx, r.files[name]))
 			switch damaged := errors.Is(err, restic.ErrDamaged) || errors.Is(err, blob.ErrDigest); {
-			case damaged && r.named:
+			case damaged && r.named():
 				r.report(fmt.Sprintf("leaving out %s: %v; appliance doctor will name the apps whose image you must build or push again", name, err))
 				out.Damaged = append(out.Damaged, name)
 				continue

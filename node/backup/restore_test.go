@@ -54,7 +54,7 @@ func testRestoreIntoAnEmptyCluster(t *testing.T, at Place) {
 		volumes    []string
 	}{{first.ID, "blue", []string{"shop"}}, {"", "red", []string{"shop", "wiki"}}} {
 		next := newMaster(t, "next")
-		out, err := next.Restore(t.Context(), at, c.id, quiet)
+		out, err := next.Restore(t.Context(), at, Selection{ID: c.id}, quiet)
 		if err != nil || !slices.Equal(out.Volumes, c.volumes) || len(out.Empty) > 0 {
 			t.Fatalf("%+v %v", out, err)
 		}
@@ -81,7 +81,7 @@ func testRestoreIntoAnEmptyCluster(t *testing.T, at Place) {
 				t.Error(err)
 			}
 		}
-		if _, err := next.Restore(t.Context(), at, c.id, quiet); model.CodeOf(err) != model.CodeConflict {
+		if _, err := next.Restore(t.Context(), at, Selection{ID: c.id}, quiet); model.CodeOf(err) != model.CodeConflict {
 			t.Errorf("into a cluster that is not empty: %v", err)
 		}
 	}
@@ -100,7 +100,7 @@ func TestRestoreRunsNothingAgainThatRunsOnce(t *testing.T) {
 		&command.Place{Placements: []model.Placement{{Task: "filled", Node: node}, {Task: "ran", Node: node}, {Task: "runs", Node: node}}},
 		&command.Observe{Node: node, Statuses: []model.TaskStatus{{Task: "ran", State: model.TaskFinished, Seq: 1}, {Task: "filled", State: model.TaskFinished, Seq: 2}}})
 	lost.create(t, at, 0)
-	if out, err := next.Restore(t.Context(), at, "", quiet); err != nil || !slices.Equal(out.Ran, []string{"/test/seed"}) || !slices.Equal(out.Empty, []string{"disk"}) {
+	if out, err := next.Restore(t.Context(), at, Selection{}, quiet); err != nil || !slices.Equal(out.Ran, []string{"/test/seed"}) || !slices.Equal(out.Empty, []string{"disk"}) {
 		t.Fatalf("%+v %v", out, err)
 	}
 	snap := next.Cluster.Store.Snapshot()
@@ -132,7 +132,7 @@ func TestRestoreKeepsHistoryAndDeadlines(t *testing.T) {
 		}
 	}
 	lost.create(t, at, 0)
-	if _, err := next.Restore(t.Context(), at, "", quiet); err != nil {
+	if _, err := next.Restore(t.Context(), at, Selection{}, quiet); err != nil {
 		t.Fatal(err)
 	}
 	next.Deploy(model.AppSpec{ID: "/test/app00", Instances: 1})
@@ -160,7 +160,7 @@ func TestRestoreSaysThatTheScheduleIsGone(t *testing.T) {
 		at, lost := Place{Repository: t.TempDir(), Password: "correct horse"}, newMaster(t, "lost")
 		lost.Must(&command.ExpectBackups{Every: model.Duration(every)})
 		lost.create(t, at, 0)
-		if out, err := newMaster(t, "next").Restore(t.Context(), at, "", quiet); err != nil || out.Unscheduled != (every > 0) {
+		if out, err := newMaster(t, "next").Restore(t.Context(), at, Selection{}, quiet); err != nil || out.Unscheduled != (every > 0) {
 			t.Errorf("every %s: %+v %v", every, out, err)
 		}
 	}
@@ -177,13 +177,13 @@ func TestRestoreOneVolume(t *testing.T) {
 	m.create(t, at, 0)
 	m.Must(&command.DeleteVolume{Name: "shop", At: time.Now()})
 	m.volume(t, "shop", "now")
-	if _, err := m.Restore(t.Context(), at, "", quiet); err == nil || !strings.Contains(err.Error(), "--volume") {
+	if _, err := m.Restore(t.Context(), at, Selection{}, quiet); err == nil || !strings.Contains(err.Error(), "--volume") {
 		t.Errorf("all of it: %v", err)
 	}
-	if _, err := m.RestoreVolume(t.Context(), at, "", "shops", quiet); model.CodeOf(err) != model.CodeNotFound {
+	if _, err := m.Restore(t.Context(), at, Selection{Volume: "shops"}, quiet); model.CodeOf(err) != model.CodeNotFound {
 		t.Errorf("another name: %v", err)
 	}
-	out, err := m.RestoreVolume(t.Context(), at, "", "shop", quiet)
+	out, err := m.Restore(t.Context(), at, Selection{Volume: "shop"}, quiet)
 	if err != nil || len(out.Volumes) != 1 {
 		t.Fatalf("%+v %v", out, err)
 	}
@@ -191,7 +191,7 @@ func TestRestoreOneVolume(t *testing.T) {
 	if m.content(t, made.Name) != "then" || m.content(t, "shop") != "now" || made.Env != "test" || made.MaxBytes != 1<<30 {
 		t.Errorf("%+v", made)
 	}
-	if _, err := m.RestoreVolume(t.Context(), at, "", "shop", quiet); model.CodeOf(err) != model.CodeConflict {
+	if _, err := m.Restore(t.Context(), at, Selection{Volume: "shop"}, quiet); model.CodeOf(err) != model.CodeConflict {
 		t.Errorf("again: %v", err)
 	}
 }
@@ -204,12 +204,12 @@ func TestVolumeComesFromTheNewestBackupThatHasIt(t *testing.T) {
 	first := m.create(t, at, 0)
 	m.Must(&command.DeleteVolume{Name: "removed"}, &command.DeleteVolume{Name: "away"}, &command.PutVolume{Volume: model.Volume{Name: "away", Primary: "gone"}})
 	last := m.create(t, at, 0)
-	if _, err := m.RestoreVolume(t.Context(), at, last, "away", quiet); model.CodeOf(err) != model.CodeNotFound {
+	if _, err := m.Restore(t.Context(), at, Selection{ID: last, Volume: "away"}, quiet); model.CodeOf(err) != model.CodeNotFound {
 		t.Errorf("from a named backup without it: %v", err)
 	}
 	for name, want := range map[string]string{"shop": last, "away": first, "removed": first} {
 		said := ""
-		out, err := m.RestoreVolume(t.Context(), at, "", name, func(s string) { said += s })
+		out, err := m.Restore(t.Context(), at, Selection{Volume: name}, func(s string) { said += s })
 		if err != nil || out.ID != want || m.content(t, out.Volumes[0]) != name {
 			t.Errorf("%s: %+v %v", name, out, err)
 		}
@@ -238,7 +238,7 @@ func TestRestoreWithoutAnAnswerKeepsTheVolumes(t *testing.T) {
 		t.Fatal(err)
 	}
 	next.Proposer = unanswered{next.Proposer}
-	if _, err := next.Restore(t.Context(), at, "", quiet); err == nil {
+	if _, err := next.Restore(t.Context(), at, Selection{}, quiet); err == nil {
 		t.Error("no error without an answer")
 	}
 	if got := next.content(t, "shop"); got != "first" {
@@ -268,7 +268,7 @@ func TestRestoreWithATrimmedAnswerKeepsTheVolumes(t *testing.T) {
 		}
 		return res, err
 	})
-	if _, err := next.Restore(t.Context(), at, "", quiet); err == nil || !strings.Contains(err.Error(), "took effect") {
+	if _, err := next.Restore(t.Context(), at, Selection{}, quiet); err == nil || !strings.Contains(err.Error(), "took effect") {
 		t.Errorf("the error is %v", err)
 	}
 	if got := state.Volumes.Count(next.Cluster.Store.Snapshot()); got != count {
@@ -298,10 +298,10 @@ func TestDamagedImageDoesNotPreventARestore(t *testing.T) {
 			layer, other := imageDir+string(lost.image(t, "web", "layer")[0]), lost.image(t, "db", "intact")[0]
 			lost.create(t, at, 0)
 			id := changed(t, at, func(repo *restic.Repository, files map[string]restic.File) error { return damage(repo, files, layer) })
-			if _, err := next.Restore(ctx, at, "", quiet); err == nil || !strings.Contains(err.Error(), at.Repository+" "+id) {
+			if _, err := next.Restore(ctx, at, Selection{}, quiet); err == nil || !strings.Contains(err.Error(), at.Repository+" "+id) {
 				t.Errorf("without an id: %v", err)
 			}
-			out, err := next.Restore(ctx, at, id, quiet)
+			out, err := next.Restore(ctx, at, Selection{ID: id}, quiet)
 			if err != nil || !slices.Equal(out.Damaged, []string{layer}) {
 				t.Fatalf("%+v %v", out, err)
 			}
@@ -331,12 +331,12 @@ func TestRestoreThatEndsAtItsEntryLeavesNoForeignKey(t *testing.T) {
 		if !answered {
 			next.Proposer = unanswered{next.Proposer}
 		}
-		_, err := next.Restore(ctx, at, "", quiet)
+		_, err := next.Restore(ctx, at, Selection{}, quiet)
 		snap := next.Cluster.Store.Snapshot()
 		if foreign, _ := lost.secrets.SealKeys(snap); len(foreign) > 0 || state.Secrets.Get(snap, "pw") == nil {
 			t.Errorf("answered %v: other masters cannot read the secret: %v", answered, err)
 		}
-		if _, err := next.Restore(t.Context(), at, "", quiet); err == nil || !strings.Contains(err.Error(), "interrupted") {
+		if _, err := next.Restore(t.Context(), at, Selection{}, quiet); err == nil || !strings.Contains(err.Error(), "interrupted") {
 			t.Errorf("answered %v: who repeats it is sent to another machine: %v", answered, err)
 		}
 	}
@@ -350,13 +350,13 @@ func TestBackupFromTheFutureIsRestoredOnlyByName(t *testing.T) {
 	lost.create(t, at, 0)
 	_, ahead := fromTheFuture(t, at)
 	lost.create(t, at, 0)
-	if out, err := next.Restore(t.Context(), at, "", quiet); model.CodeOf(err) != model.CodeConflict || !strings.Contains(err.Error(), ahead.ID) {
+	if out, err := next.Restore(t.Context(), at, Selection{}, quiet); model.CodeOf(err) != model.CodeConflict || !strings.Contains(err.Error(), ahead.ID) {
 		t.Fatalf("the cluster: %+v %v", out, err)
 	}
-	if out, err := lost.RestoreVolume(t.Context(), at, "", "shop", quiet); model.CodeOf(err) != model.CodeConflict {
+	if out, err := lost.Restore(t.Context(), at, Selection{Volume: "shop"}, quiet); model.CodeOf(err) != model.CodeConflict {
 		t.Errorf("a volume: %+v %v", out, err)
 	}
-	if _, err := next.Restore(t.Context(), at, ahead.ID, quiet); err != nil {
+	if _, err := next.Restore(t.Context(), at, Selection{ID: ahead.ID}, quiet); err != nil {
 		t.Error(err)
 	}
 }
@@ -369,7 +369,7 @@ func TestRestoreFromAReadOnlyDisk(t *testing.T) {
 	if err := syscall.Mount("", at.Repository, "", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := next.Restore(t.Context(), at, "", quiet); err != nil || next.content(t, "shop") != "text" {
+	if _, err := next.Restore(t.Context(), at, Selection{}, quiet); err != nil || next.content(t, "shop") != "text" {
 		t.Error(err)
 	}
 }
@@ -379,7 +379,7 @@ func TestRestoreThatIsRefusedAtItsEndLeavesNoVolume(t *testing.T) {
 	lost, next := newMaster(t, "lost"), newMaster(t, "next")
 	lost.volume(t, "shop", "first")
 	lost.create(t, at, 0)
-	_, err := next.Restore(t.Context(), at, "", func(doing string) {
+	_, err := next.Restore(t.Context(), at, Selection{}, func(doing string) {
 		if strings.HasPrefix(doing, "restoring the state") {
 			next.Must(&command.KVTxn{Ops: []command.KVOp{{Verb: "set", Key: "meanwhile"}}})
 		}
@@ -408,7 +408,7 @@ func TestRestoreThatFailsLeavesNoStagedState(t *testing.T) {
 			}
 			return res, err
 		})
-		_, err := next.Restore(ctx, at, "", quiet)
+		_, err := next.Restore(ctx, at, Selection{}, quiet)
 		if left := state.Staged.Count(next.Cluster.Store.Snapshot()); err == nil || left > 0 {
 			t.Errorf("refused %v: %d pieces are left after %v", refused, left, err)
 		}
@@ -466,11 +466,11 @@ func TestDamagedVolumeOrKeyDoesNotPreventARestore(t *testing.T) {
 		{id, []string{"shop"}, id + " --without shop,wiki"},
 		{id, []string{"shop", "wiki", "typo"}, "no volume typo"},
 	} {
-		if _, err := next.Restore(ctx, at, c.id, quiet, c.without...); err == nil || !strings.Contains(err.Error(), c.advice) {
+		if _, err := next.Restore(ctx, at, Selection{ID: c.id, Without: c.without}, quiet); err == nil || !strings.Contains(err.Error(), c.advice) {
 			t.Fatalf("%+v: %v", c, err)
 		}
 	}
-	out, err := next.Restore(ctx, at, id, quiet, "shop", "wiki")
+	out, err := next.Restore(ctx, at, Selection{ID: id, Without: []string{"shop", "wiki"}}, quiet)
 	if err != nil || !slices.Equal(out.Empty, []string{"shop", "wiki"}) || len(out.Damaged) != 1 || !IsKey(out.Damaged[0]) {
 		t.Fatalf("%+v %v", out, err)
 	}
@@ -492,7 +492,7 @@ func TestRestoreNamesLocalVolumesThatWillShareADisk(t *testing.T) {
 		for i := range agents {
 			next.Must(&command.RegisterNode{Node: model.Node{ID: fmt.Sprint("n", i), Name: fmt.Sprint("ms", i), Role: model.RoleAgent, Status: model.NodeReady, Level: command.Speaks}})
 		}
-		if out, err := next.Restore(t.Context(), at, "", quiet); err != nil || !slices.Equal(out.Spread, want) {
+		if out, err := next.Restore(t.Context(), at, Selection{}, quiet); err != nil || !slices.Equal(out.Spread, want) {
 			t.Errorf("with %d agents: %+v %v", agents, out, err)
 		}
 	}
