@@ -214,18 +214,22 @@ backup, it comes from the newest one that has it.
 
 You must name a backup if the newest is not complete (with --volume: if that volume is
 damaged in it), if its time is in the future, or if the repository has those of several
-clusters. It is enough if the repository can be read.`,
+clusters. It is enough if the repository can be read.
+
+If the repository has lost data of a volume, --salvage restores the rest of it, and lists
+the files that lack a part. To read such a part is an error until it is written again.`,
 		Example: "  appliance init\n  appliance backup restore /mnt/backup\n  appliance backup restore /mnt/backup --volume uploads"}
 	request := a.backupFlags(cmd, false)
 	volume := cmd.Flags().String("volume", "", "restore only this volume, as a snapshot beside it")
 	without := cmd.Flags().StringSlice("without", nil, "let these volumes begin empty, as when their data is damaged in the repository")
+	salvage := cmd.Flags().Bool("salvage", false, "restore what is left of volumes that are damaged in the repository")
 	cmd.MarkFlagsMutuallyExclusive("volume", "without")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		req, err := request(args)
 		if err != nil {
 			return err
 		}
-		if req.Volume, req.Without = *volume, *without; len(args) > 1 {
+		if req.Volume, req.Without, req.Salvage = *volume, *without, *salvage; len(args) > 1 {
 			req.ID = args[1]
 		}
 		var out backup.Restored

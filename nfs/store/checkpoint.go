@@ -147,9 +147,14 @@ func readSnapshot(dir string) (*Table, error) {
 	if err != nil {
 		return nil, err
 	}
+	return decodeSnapshot(b, dir)
+}
+
+// decodeSnapshot returns the table in the content of its file. where names that for an error.
+func decodeSnapshot(b []byte, where string) (*Table, error) {
 	body, ok := bytes.CutPrefix(b, []byte(snapshotMagic))
 	if !ok || len(body) < 4 || crc32.Checksum(body[4:], castagnoli) != binary.BigEndian.Uint32(body) {
-		return nil, fmt.Errorf("snapshot in %s is damaged: restore the volume from a replica or a backup", dir)
+		return nil, fmt.Errorf("snapshot in %s is damaged: restore the volume from a replica or a backup", where)
 	}
 	return DecodeTable(body[4:])
 }

@@ -125,14 +125,20 @@ func (v *Volume) Scrub(ctx context.Context, every time.Duration) (err error) {
 }
 
 // filesFrom returns the files with data from an inode on, sorted.
-func (v *Volume) filesFrom(first Ino) (out []Ino) {
+func (v *Volume) filesFrom(first Ino) []Ino {
 	v.mu.RLock()
-	for ino, n := range v.t.inodes {
+	out := v.t.filesFrom(first)
+	v.mu.RUnlock()
+	slices.Sort(out)
+	return out
+}
+
+// filesFrom returns the files with data from an inode on, in any order.
+func (t *Table) filesFrom(first Ino) (out []Ino) {
+	for ino, n := range t.inodes {
 		if ino >= first && n.Kind == proto.Reg && n.Size > 0 {
 			out = append(out, ino)
 		}
 	}
-	v.mu.RUnlock()
-	slices.Sort(out)
 	return out
 }

@@ -45,6 +45,23 @@ type Selection struct {
 	Volume string `json:"volume,omitempty"` // the only one; empty: the whole cluster
 	// Without are volumes that begin empty when the whole cluster is restored.
 	Without []string `json:"without,omitempty"`
+	// Salvage restores what is left of volumes that are damaged in the repository. To read the rest is an error for apps.
+	Salvage bool `json:"salvage,omitempty"`
+}
+
+// command returns the one that restores s, which has an ID.
+func (s Selection) command(p Place) string {
+	out := "appliance backup restore " + p.Repository + " " + s.ID
+	if s.Volume != "" {
+		out += " --volume " + s.Volume
+	}
+	if len(s.Without) > 0 {
+		out += " --without " + strings.Join(s.Without, ",")
+	}
+	if s.Salvage {
+		out += " --salvage"
+	}
+	return out
 }
 
 // Restore fills this cluster, which must be empty, from a backup. The cluster keeps its own identity, CA and nodes. Apps
@@ -305,7 +322,7 @@ func (r *reader) volume(ctx context.Context, out *Restored) error {
 	if err != nil {
 		return err
 	}
-	f, ok := r.files[volumeDir+name+volumeExt]
+	_, ok := r.files[volumeDir+name+volumeExt]
 	like := state.Volumes.Get(then.Snapshot(), name)
 	if !ok || like == nil {
 		var all []string
@@ -317,11 +334,35 @@ func (r *reader) volume(ctx context.Context, out *Restored) error {
 		return model.Errorf(model.CodeNotFound, "backup %s has no volume %s", out.ID, name).Because("it has: %.1000s", cmp.Or(strings.Join(all, ", "), "none")).
 			Try("name one of these, or another backup: appliance backup list %s", r.place.Repository)
 	}
-	r.report("restoring volume " + name)
 	out.Damaged = slices.DeleteFunc(out.Damaged, func(part string) bool { return part != volumeDir+name })
-	made, err := r.Volumes.Import(ctx, like, out.Time, r.repo.Read(ctx, f))
-	out.Volumes, out.Frozen = []string{made}, frozenIn(then.Snapshot(), []string{name})
-	return err
+	out.Frozen = frozenIn(then.Snapshot(), []string{name})
+	return r.readVolume(ctx, name, out, func(in io.Reader) error {
+		made, err := r.Volumes.Import(ctx, like, out.Time, in)
+		out.Volumes = []string{made}
+		return err
+	})
+}
+
+// readVolume gives the archive of a volume to use. If that is damaged, the error says what else can be done.
+func (r *reader) readVolume(ctx context.Context, name string, out *Restored, use func(io.Reader) error) (err error) {
+	r.report("restoring volume " + name)
+	part := volumeDir + name
+	if r.what.Salvage {
+		err = r.salvage(ctx, part, out, use)
+	} else {
+		err = use(r.repo.Read(ctx, r.files[part+volumeExt]))
+	}
+	if !errors.Is(err, restic.ErrDamaged) {
+		return err
+	}
+	fix, more := "try another backup, but they share data that has not changed", r.what
+	if more.ID, more.Salvage = out.ID, true; !r.what.Salvage {
+		fix += ". To restore what is left of its files: " + more.command(r.place)
+	}
+	if more.Salvage, more.Without = r.what.Salvage, slices.Concat(more.Without, []string{name}); more.Volume == "" {
+		fix += ". To restore the rest, with that volume empty: " + more.command(r.place)
+	}
+	return model.Errorf(model.CodeInvalid, "volume %s is damaged in backup %s", name, out.ID).Because("%v", err).Try("%s", fix)
 }
 
 // maxStateRead limits the bytes of a state that is only looked at.
@@ -385,13 +426,12 @@ func (r *reader) volumes(ctx context.Context, then *state.Snapshot, out *Restore
 	}
 	for v := range state.Volumes.All(then) {
 		next := r.Volumes.Empty(v.Name)
-		if f, ok := r.files[volumeDir+v.Name+volumeExt]; ok && !slices.Contains(r.what.Without, v.Name) {
-			r.report("restoring volume " + v.Name)
-			if next, err = r.Volumes.Restore(ctx, v.Name, r.repo.Read(ctx, f)); errors.Is(err, restic.ErrDamaged) {
-				return made, model.Errorf(model.CodeInvalid, "volume %s is damaged in backup %s", v.Name, out.ID).Because("%v", err).
-					Try("try another backup, but they share data that has not changed. To restore the rest, with that volume empty: appliance backup restore %s %s --without %s",
-						r.place.Repository, out.ID, strings.Join(slices.Concat(r.what.Without, []string{v.Name}), ","))
-			} else if err != nil {
+		if _, ok := r.files[volumeDir+v.Name+volumeExt]; ok && !slices.Contains(r.what.Without, v.Name) {
+			err := r.readVolume(ctx, v.Name, out, func(in io.Reader) (err error) {
+				next, err = r.Volumes.Restore(ctx, v.Name, in)
+				return err
+			})
+			if err != nil {
 				return made, err
 			}
 			out.Volumes = append(out.Volumes, v.Name)

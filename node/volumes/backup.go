@@ -124,7 +124,7 @@ func (v *Service) pack(ctx context.Context, identity string, w io.Writer) error 
 	v.awaitServed(ctx, identity) // if not, the server says why
 	out, buf := tar.NewWriter(w), make([]byte, copySize)
 	err := v.server.Backup(ctx, identity, store.Receiver{Dense: v.dense()}, func(part string, size int64, r io.Reader) error {
-		if err := out.WriteHeader(&tar.Header{Name: part, Size: size, Mode: 0o600}); err != nil {
+		if err := out.WriteHeader(PartHeader(part, size)); err != nil {
 			return err
 		}
 		_, err := io.CopyBuffer(out, r, buf)
@@ -134,6 +134,11 @@ func (v *Service) pack(ctx context.Context, identity string, w io.Writer) error 
 		return err
 	}
 	return out.Close()
+}
+
+// PartHeader returns the one that Backup writes before a part of a volume with a size in bytes.
+func PartHeader(name string, size int64) *tar.Header {
+	return &tar.Header{Name: name, Size: size, Mode: 0o600}
 }
 
 // dense reports whether some master may need zeros for the holes of files.

@@ -1,6 +1,7 @@
 package restic
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -143,27 +144,58 @@ func (r *Repository) Read(ctx context.Context, f File) io.Reader {
 	return &reader{ctx: ctx, r: r, left: f.Pieces, size: f.Size}
 }
 
+// Gap is a range of a file that cannot be read. Offsets are in bytes.
+type Gap struct {
+	From, To int64
+	Err      error // wraps ErrDamaged
+}
+
+// Salvage is Read with zeros for damaged pieces. It calls lost for each, before it returns any of these zeros. A piece that the
+// index lacks is still an error, since its length is not known.
+func (r *Repository) Salvage(ctx context.Context, f File, lost func(Gap)) io.Reader {
+	return &reader{ctx: ctx, r: r, left: f.Pieces, size: f.Size, lost: lost}
+}
+
 type reader struct {
-	ctx  context.Context
-	r    *Repository
-	left []ID
-	size int64 // of the pieces that are left
-	buf  []byte
+	ctx       context.Context
+	r         *Repository
+	left      []ID
+	size, off int64 // of the file, and of the first piece that is left
+	buf       []byte
+	lost      func(Gap) // may be nil
+}
+
+// next loads the first piece that is left.
+func (f *reader) next() ([]byte, error) {
+	id := f.left[0]
+	plain, err := f.r.load(f.ctx, id)
+	if f.lost == nil || !errors.Is(err, ErrDamaged) || f.r.index == nil {
+		return plain, err
+	}
+	at := f.r.index.pieces[id]
+	size := cmp.Or(int64(at.plain), int64(at.length)-overhead)
+	if size <= 0 || size > maxPiece {
+		return nil, err
+	}
+	if plain = make([]byte, size); idOf(plain) != id { // a piece of zeros may be in many places
+		f.lost(Gap{f.off, f.off + size, err})
+	}
+	return plain, nil
 }
 
 func (f *reader) Read(p []byte) (int, error) {
 	for len(f.buf) == 0 {
 		if len(f.left) == 0 {
-			if f.size != 0 {
+			if f.size != f.off {
 				return 0, damaged("a file", errors.New("its size is wrong"))
 			}
 			return 0, io.EOF
 		}
-		next, err := f.r.load(f.ctx, f.left[0])
+		next, err := f.next()
 		if err != nil {
 			return 0, err
 		}
-		f.left, f.buf, f.size = f.left[1:], next, f.size-int64(len(next))
+		f.left, f.buf, f.off = f.left[1:], next, f.off+int64(len(next))
 	}
 	n := copy(p, f.buf)
 	f.buf = f.buf[n:]
