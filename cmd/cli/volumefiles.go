@@ -78,7 +78,8 @@ Owners (by number), permissions, modification times and hard links are kept; out
 a volume only root can keep owners. Each name gets a file of its own if that is empty,
 or if no link can be made. Not copied are extended attributes, setuid bits of files,
 pipes and devices. Long runs of zeros become holes in the copy; an archive on standard
-output has them in full.`,
+output has them in full. If a volume is known to have damaged files, the copy of a
+directory leaves them out, and the exit code is 1.`,
 		Example: "  appliance volumes cp uploads:/2026 backup\n  appliance volumes cp dump.sql pgdata:/\n  tar -C old -c . | appliance volumes cp - uploads:/",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			client, err := a.client()

@@ -318,6 +318,12 @@ func (s *Server) Block(name string, ino store.Ino, block uint64) (store.Block, e
 	return v.Block(ino, block)
 }
 
+// HasDamage is store.Volume.HasDamage. It is false if this node does not have the volume open.
+func (s *Server) HasDamage(name string) bool {
+	v, err := s.opened(name)
+	return err == nil && v.HasDamage()
+}
+
 // Scrub checks and repairs this node's data of a volume, see store.Volume.Scrub. It ends when that is closed.
 func (s *Server) Scrub(ctx context.Context, name string, every time.Duration) error {
 	v, err := s.opened(name)

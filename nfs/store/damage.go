@@ -116,6 +116,15 @@ func (v *Volume) Damaged() (out []Damage) {
 	return out
 }
 
+// HasDamage reports whether Damaged may list a file. It reads none, and waits for nobody.
+func (v *Volume) HasDamage() bool {
+	found := v.files.damagedFiles()
+	for _, f := range found {
+		v.files.release(f)
+	}
+	return len(found) > 0
+}
+
 // recheckDamage reads the damaged blocks of a file again, repairs them up to the first for which that fails, and
 // forgets the repaired ones.
 func (v *Volume) recheckDamage(ino Ino, f *file) (out []uint64) {

@@ -5,16 +5,20 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"iter"
 	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
+	"syscall"
 	"time"
 
 	"appliance/nfs/server"
 	"appliance/nfs/store"
 	"appliance/node/doctor"
+	"appliance/node/shell"
+	"appliance/raft/model"
 	"appliance/raft/sleep"
 	"appliance/raft/state"
 	"appliance/raft/wire"
@@ -44,6 +48,69 @@ func (v *Service) Damaged() []doctor.Damage {
 	}
 	return nil
 }
+
+// packIntact is shell.PackTree. If the volume has known damage, it leaves out the damaged files of a directory, and names them in an
+// error after the end of the archive.
+func (v *Service) packIntact(w io.Writer, vol *model.Volume, tree shell.Tree, name, top string) error {
+	info, err := tree.Lstat(name)
+	if err != nil {
+		return err
+	}
+	intact := &intactTree{Tree: tree}
+	if info.IsDir() && v.server.HasDamage(vol.Identity()) {
+		tree = intact
+	}
+	err = shell.PackTree(w, tree, name, top)
+	const fix = "a backup may have what is missing: appliance backup restore REPOSITORY --volume NAME"
+	switch at, _ := errors.AsType[*fs.PathError](err); {
+	case at != nil && at.Op == "read" && errors.Is(err, syscall.EIO) && v.server.HasDamage(vol.Identity()):
+		failed := model.Errorf(model.CodeConflict, "%s in volume %s cannot be copied", at.Path, vol.Name).Because("it is damaged")
+		if info.IsDir() {
+			return failed.Try("repeat the command, which then leaves out damaged files")
+		}
+		return failed.Try(fix)
+	case err == nil && intact.count > 0:
+		return model.Errorf(model.CodeConflict, "volume %s has damaged files: the copy lacks %d, and has all others", vol.Name, intact.count).
+			Because("among them are %q", intact.first).Try(fix)
+	}
+	return err
+}
+
+// maxNamed limits the names of damaged files in an error.
+const maxNamed = 20
+
+// intactTree hides files that cannot be read to their end. It reads each one before, because an archive cannot take back
+// a file that it has begun, and zeros in its place could replace a good one.
+type intactTree struct {
+	shell.Tree
+	count int // of hidden files
+	first []string
+}
+
+// Open implements fs.FS, for regular files.
+func (t *intactTree) Open(name string) (fs.File, error) {
+	f, err := t.Tree.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	info, err := f.Stat()
+	if err == nil {
+		_, err = io.Copy(io.Discard, io.LimitReader(f, info.Size()))
+	}
+	if f.Close(); !errors.Is(err, syscall.EIO) { // other errors come again
+		return t.Tree.Open(name)
+	}
+	if t.count++; t.count <= maxNamed {
+		t.first = append(t.first, name)
+	}
+	return nil, fs.ErrNotExist
+}
+
+// ReadDir implements fs.ReadDirFS.
+func (t *intactTree) ReadDir(name string) ([]fs.DirEntry, error) { return fs.ReadDir(t.Tree, name) }
+
+// Stat implements fs.StatFS.
+func (t *intactTree) Stat(name string) (fs.FileInfo, error) { return fs.Stat(t.Tree, name) }
 
 const (
 	// scrubEvery is the interval in which all data of volumes and copies is read to find damage.

@@ -1,14 +1,18 @@
 package volumes
 
 import (
+	"archive/tar"
 	"bytes"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"testing"
 
 	"appliance/nfs/store"
+	"appliance/node/shell"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
@@ -76,5 +80,40 @@ func TestDamageOfVolumesAndCopies(t *testing.T) {
 	set(other, 1)
 	if err := other.server.Scrub(t.Context(), "data@1", 0); err != nil || !repaired(other) {
 		t.Errorf("the copy is not repaired: %v", err)
+	}
+}
+
+// One file that cannot be read must not keep the others in the volume, nor be copied with other data.
+func TestCopyLeavesOutDamagedFiles(t *testing.T) {
+	v := volumesForFiles(t)
+	do := filesOf(t, v, "shared")
+	var files []*tar.Header
+	for _, name := range []string{"a", "b", "c", "d", "e"} {
+		files = append(files, &tar.Header{Name: name, Size: 3 << 20 / 2, Mode: 0o644})
+	}
+	if _, err := do(shell.ActionUnpack, "/", archiveOf(t, files...)); err != nil {
+		t.Fatal(err)
+	}
+	stored, _ := filepath.Glob(filepath.Join(v.Node.Data, "..", "*", "shared", "store", "data", "*", "*"))
+	if len(stored) != len(files) {
+		t.Fatalf("the data files are %v", stored)
+	}
+	for _, path := range []string{stored[1], stored[3]} {
+		if err := os.Truncate(path, 1<<20); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := do(shell.ActionPack, "/", nil); !strings.Contains(fmt.Sprint(err), "b in volume shared cannot be copied") {
+		t.Fatal("before the damage is known:", err)
+	}
+	archive, err := do(shell.ActionPack, "/", nil)
+	if !strings.Contains(fmt.Sprint(err), `["b" "d"]`) {
+		t.Error(err)
+	}
+	if _, err := filesOf(t, v, "local")(shell.ActionUnpack, "/", strings.NewReader(archive)); err != nil || sizes(t, v, "local") != "a:1572864 c:1572864 e:1572864" {
+		t.Errorf("the copy has %s: %v", sizes(t, v, "local"), err)
+	}
+	if _, err := do(shell.ActionPack, "/d", nil); !strings.Contains(fmt.Sprint(err), "it is damaged") {
+		t.Error("only that file:", err)
 	}
 }

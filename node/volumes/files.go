@@ -108,7 +108,7 @@ func (v *Service) act(ctx context.Context, vol *model.Volume, do shell.Action, a
 	case do == shell.ActionList:
 		err = shell.ListTree(out, tree, name)
 	case do == shell.ActionPack:
-		err = shell.PackTree(out, tree, name, shell.Top(at))
+		err = v.packIntact(out, vol, tree, name, shell.Top(at))
 	case do == shell.ActionUnpack:
 		err = shell.UnpackTree(e.Stdin, tree, destination(tree, name, at), shell.Kept)
 	case do == actionTidy && shell.IsTemporary(name):
