@@ -67,6 +67,8 @@ func newWorker(a *Agent, t model.Task, spec model.AppSpec, cp *checkpoint) *work
 		log: a.cfg.Log.With("task", t.ID)}
 	if cp != nil {
 		w.status, w.local, w.resumed = cp.Status, cp.Local, true
+		// The cluster may have later statuses that were not saved, and ignores numbers up to theirs.
+		w.status.Seq = max(w.status.Seq, uint64(a.cfg.Now().UnixMilli()))
 	} else {
 		w.local = localVolumes(a.cfg.Store.Snapshot(), &spec)
 	}

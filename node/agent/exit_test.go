@@ -1,0 +1,69 @@
+package agent
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"appliance/raft/model"
+)
+
+// runJob starts the agent, and web.1 as a job.
+func (b *bench) runJob(volumes ...model.VolumeMount) {
+	b.start()
+	b.app(model.AppSpec{Image: "web:1", Once: true, Volumes: volumes})
+	b.place("web.1")
+	b.state("web.1", model.TaskRunning)
+}
+
+func (b *bench) must(err error) {
+	b.t.Helper()
+	if err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+// endsAs waits for the end of web.1.
+func (b *bench) endsAs(want model.TaskState, code int) {
+	b.t.Helper()
+	b.until("ended", func() bool { return !b.task("web.1").Live() })
+	if st := b.task("web.1").Status; st.State != want || st.ExitCode == nil || *st.ExitCode != code {
+		b.t.Errorf("it is %s, want %s with exit code %d: %s", st.State, want, code, st.Message)
+	}
+}
+
+// saveNoMore returns a function that stops the agent, and leaves its checkpoints as they are now.
+func (b *bench) saveNoMore() (stop func()) {
+	synctest.Wait()
+	file := filepath.Join(b.dir, "tasks.db")
+	saved, err := os.ReadFile(file)
+	b.must(err)
+	return func() {
+		b.stop()
+		b.must(os.WriteFile(file, saved, 0o600))
+	}
+}
+
+// The cluster ignores a status whose number is not above that of the last one.
+func TestReportsCountAfterCheckpointsWereNotSaved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t)
+		b.runJob(model.VolumeMount{NFS: "files:/photos", Path: "/photos"})
+		stop := b.saveNoMore()
+		for range 2 { // both agents begin with the same checkpoint
+			b.must(os.Mkdir(b.dir+"/away", 0o700))
+			time.Sleep(2 * nfsCheck)
+			if st := b.task("web.1").Status; st.Reason != model.ReasonNFSAway {
+				t.Errorf("a report was ignored: %+v", st)
+			}
+			b.must(os.Remove(b.dir + "/away"))
+			time.Sleep(2 * nfsCheck)
+			stop()
+			b.start()
+		}
+		b.engine.Exit(containerID("web.1"), 0)
+		b.endsAs(model.TaskFinished, 0)
+	})
+}
