@@ -1,13 +1,16 @@
 package agent
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"appliance/raft/command"
 	"appliance/raft/model"
+	"appliance/sched/runtime"
 )
 
 // runJob starts the agent, and web.1 as a job.
@@ -65,5 +68,64 @@ func TestReportsCountAfterCheckpointsWereNotSaved(t *testing.T) {
 		}
 		b.engine.Exit(containerID("web.1"), 0)
 		b.endsAs(model.TaskFinished, 0)
+	})
+}
+
+// slowRemoval is a driver whose Remove does not return after it has removed the container.
+type slowRemoval struct{ runtime.Runtime }
+
+func (r slowRemoval) Remove(ctx context.Context, id string) error {
+	err := r.Runtime.Remove(ctx, id)
+	<-ctx.Done()
+	return err
+}
+
+// A job that is lost runs again.
+func TestJobKeepsItsResultIfTheAgentCrashesWhileItIsRemoved(t *testing.T) {
+	for code, want := range []model.TaskState{model.TaskFinished, model.TaskFailed} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newBench(t)
+			b.driver = slowRemoval{b.engine.Open()}
+			b.runJob()
+			b.engine.Exit(containerID("web.1"), code)
+			b.until("container removed", func() bool { return len(b.engine.IDs()) == 0 })
+			b.log.down.Store(true)
+			b.saveNoMore()()
+			b.log.down.Store(false)
+			b.driver = nil
+			b.start()
+			b.endsAs(want, code)
+		})
+	}
+}
+
+// slowWait is a driver that needs a moment to report an exit, like a real engine.
+type slowWait struct{ runtime.Runtime }
+
+func (r slowWait) Wait(ctx context.Context, id string) (runtime.Exit, error) {
+	time.Sleep(10 * time.Millisecond)
+	return r.Runtime.Wait(ctx, id)
+}
+
+func TestJobThatIsStoppedAfterItsExitKeepsItsResultWithTheNextAgent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t)
+		b.driver = slowWait{b.engine.Open()}
+		b.must(os.WriteFile(b.dir+"/unsaved", nil, 0o600))
+		b.runJob(notes)
+		b.engine.Exit(containerID("web.1"), 0)
+		time.Sleep(time.Second)
+		b.do(&command.StopTasks{Tasks: []string{"web.1"}, Why: "scaled down"})
+		b.stop()
+		b.start()
+		time.Sleep(time.Second)
+		if task := b.task("web.1"); !task.Live() {
+			t.Errorf("it is %s before its changes are saved", task.Status.State)
+		}
+		b.must(os.Remove(b.dir + "/unsaved"))
+		b.endsAs(model.TaskFinished, 0)
+		if ids := b.engine.IDs(); len(ids) != 0 {
+			t.Errorf("containers %v", ids)
+		}
 	})
 }

@@ -33,6 +33,7 @@ type worker struct {
 
 	saving chan struct{} // a semaphore, held while the status changes and is written to disk
 	status model.TaskStatus
+	exit   *runtime.Exit // see checkpoint
 
 	resumed bool // from a checkpoint
 
@@ -66,7 +67,7 @@ func newWorker(a *Agent, t model.Task, spec model.AppSpec, cp *checkpoint) *work
 	w := &worker{a: a, task: t, spec: spec, status: t.Status, stopped: make(chan struct{}), saving: make(chan struct{}, 1),
 		log: a.cfg.Log.With("task", t.ID)}
 	if cp != nil {
-		w.status, w.local, w.resumed = cp.Status, cp.Local, true
+		w.status, w.local, w.exit, w.resumed = cp.Status, cp.Local, cp.Exit, true
 		// The cluster may have later statuses that were not saved, and ignores numbers up to theirs.
 		w.status.Seq = max(w.status.Seq, uint64(a.cfg.Now().UnixMilli()))
 	} else {
@@ -104,6 +105,10 @@ func (w *worker) run(ctx context.Context) {
 	if len(w.spec.Checks) == 0 && w.status.Healthy != nil { // by discard of the previous agent; no check would reset it
 		w.set(func(st *model.TaskStatus) { st.Healthy, st.Message = nil, "" })
 	}
+	if w.exit != nil {
+		w.discard(ctx, false, func() { w.end(*w.exit, nil, false) })
+		return
+	}
 	if w.status.State.Rank() < model.TaskRunning.Rank() {
 		if !w.start(ctx) {
 			return
@@ -119,6 +124,10 @@ func (w *worker) run(ctx context.Context) {
 	}
 	// To save its changes may take long. The previous agent may have stopped it.
 	byItself := err == nil && !w.stopRequested() && w.status.State != model.TaskKilling
+	if byItself && (w.spec.Once || w.task.Foreign != nil) { // the next agent may have to restart other tasks
+		w.exit = &exit
+		_ = w.save() // it is logged; the removal may free the disk
+	}
 	w.discard(ctx, err != nil, func() { w.end(exit, err, !byItself && w.stopRequested()) })
 }
 
@@ -506,11 +515,17 @@ func (w *worker) setIf(change func(*model.TaskStatus) bool) error {
 		w.log.Info("task", "state", st.State, "why", st.Message)
 	}
 	w.status = st
-	err := w.a.checks.save(checkpoint{Task: w.task, Spec: w.spec, Status: st, Local: w.local})
+	err := w.save()
+	w.a.report.add(st)
+	return err
+}
+
+// save writes the checkpoint. The caller holds w.saving, or is the worker's only goroutine.
+func (w *worker) save() error {
+	err := w.a.checks.save(checkpoint{Task: w.task, Spec: w.spec, Status: w.status, Local: w.local, Exit: w.exit})
 	if err != nil {
 		w.log.Error("cannot save the task's checkpoint; a restart of the node may lose the task", "err", err)
 	}
-	w.a.report.add(st)
 	return err
 }
 
