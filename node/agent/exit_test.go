@@ -11,6 +11,7 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/model"
 	"appliance/sched/runtime"
+	"appliance/sched/runtime/fake"
 )
 
 // runJob starts the agent, and web.1 as a job.
@@ -126,6 +127,33 @@ func TestJobThatIsStoppedAfterItsExitKeepsItsResultWithTheNextAgent(t *testing.T
 		b.endsAs(model.TaskFinished, 0)
 		if ids := b.engine.IDs(); len(ids) != 0 {
 			t.Errorf("containers %v", ids)
+		}
+	})
+}
+
+// Many programs exit with 0 at the stop signal. The next agent has no state yet, so only its checkpoint has the stop.
+func TestJobThatThePreviousAgentInterruptedHasNotCompleted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t)
+		b.engine.Program("127.0.0.1:5000/web:1", fake.ExitAfter(time.Hour, 0))
+		b.runJob()
+		b.do(&command.StopTasks{Tasks: []string{"web.1"}, Why: "scaled down"})
+		time.Sleep(time.Second)
+		b.stop()
+		b.engine.Exit(containerID("web.1"), 0)
+		full := b.log
+		b.log = newBench(t).log
+		b.log.down.Store(true)
+		b.fresh.Store(false)
+		b.start()
+		time.Sleep(time.Second)
+		b.stop()
+		b.log = full
+		b.fresh.Store(true)
+		b.start()
+		b.endsAs(model.TaskKilled, 0)
+		if why := b.task("web.1").Status.Message; why != "scaled down" {
+			t.Errorf("it says %q", why)
 		}
 	})
 }

@@ -122,8 +122,11 @@ func (w *worker) run(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
 	}
-	// To save its changes may take long. The previous agent may have stopped it.
-	byItself := err == nil && !w.stopRequested() && w.status.State != model.TaskKilling
+	if w.status.State == model.TaskKilling { // by the previous agent, too; the state may not show that yet
+		w.stop(w.status.Message)
+	}
+	// To save its changes may take long.
+	byItself := err == nil && !w.stopRequested()
 	if byItself && (w.spec.Once || w.task.Foreign != nil) { // the next agent may have to restart other tasks
 		w.exit = &exit
 		_ = w.save() // it is logged; the removal may free the disk
