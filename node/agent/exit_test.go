@@ -157,3 +157,32 @@ func TestJobThatThePreviousAgentInterruptedHasNotCompleted(t *testing.T) {
 		}
 	})
 }
+
+// It cannot know whether the previous one has sent the signal.
+func TestNextAgentRepeatsTheStopSignalWithTheWholeGracePeriod(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t)
+		got := make(chan []time.Time, 1) // the signals, then the kill
+		b.engine.Program("127.0.0.1:5000/web:1", func(ctx context.Context, p *fake.Proc) int {
+			var times []time.Time
+			for ctx.Err() == nil {
+				select {
+				case <-p.Signals:
+				case <-ctx.Done():
+				}
+				times = append(times, time.Now())
+			}
+			got <- times
+			return 137
+		})
+		b.runJob()
+		b.do(&command.StopTasks{Tasks: []string{"web.1"}, Why: "scaled down"})
+		time.Sleep(8 * time.Second)
+		b.stop()
+		b.start()
+		if times := <-got; len(times) != 3 || times[2].Sub(times[1]).Round(time.Second) != 10*time.Second {
+			t.Errorf("signals and kill at %v", times)
+		}
+		b.endsAs(model.TaskKilled, 137)
+	})
+}
