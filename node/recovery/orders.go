@@ -19,6 +19,8 @@ import (
 	"appliance/raft/pki"
 	"appliance/raft/sleep"
 	"appliance/raft/state"
+
+	"golang.org/x/sys/unix"
 )
 
 // orderFile is an operator's order for the log, carried out at the next start.
@@ -57,10 +59,30 @@ type OrderDone struct {
 	Err  *model.Error `json:"error,omitempty"`
 }
 
+// withOrderLock runs f while no other process reads or changes the order. The
+// lock is on the data directory itself, so it needs no disk space.
+func withOrderLock(c config.Config, f func() error) error {
+	dir, err := os.Open(c.Data)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX); err != nil {
+		return &fs.PathError{Op: "flock", Path: c.Data, Err: err}
+	}
+	return f()
+}
+
 // ReadOrder returns the order to carry out, nil if there is none. The file has
 // a second copy: if the order were lost, a master whose log was moved away
 // would start as if it had never had one.
-func ReadOrder(c config.Config) (*order, error) {
+func ReadOrder(c config.Config) (o *order, err error) {
+	err = withOrderLock(c, func() error { o, err = readOrder(c); return err })
+	return o, err
+}
+
+// readOrder is ReadOrder under withOrderLock: it may repair or remove the file.
+func readOrder(c config.Config) (*order, error) {
 	path, second, aside := c.Twice(orderFile)
 	raw, err := durable.ReadTwice(path, second, aside, nil)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -84,6 +106,7 @@ func ReadOrder(c config.Config) (*order, error) {
 	return o, nil
 }
 
+// save is called under withOrderLock.
 func (o *order) save(c config.Config) error {
 	body, err := json.Marshal(o)
 	if err != nil {
@@ -98,11 +121,19 @@ func (o *order) done(c config.Config, err error) error {
 	if err := o.note(c, err); err != nil {
 		return err // it is carried out again
 	}
-	if o.replaced(c) {
-		return errNewOrder
-	}
 	path, second, _ := c.Twice(orderFile)
-	return durable.RemoveTwice(path, second)
+	return o.unlessReplaced(c, func() error { return durable.RemoveTwice(path, second) })
+}
+
+// unlessReplaced runs f under withOrderLock, or returns errNewOrder if there is
+// a later order.
+func (o *order) unlessReplaced(c config.Config, f func() error) error {
+	return withOrderLock(c, func() error {
+		if o.replaced(c) {
+			return errNewOrder
+		}
+		return f()
+	})
 }
 
 func (o *order) note(c config.Config, err error) error {

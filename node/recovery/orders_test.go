@@ -195,8 +195,8 @@ func TestOrderHasASecondCopy(t *testing.T) {
 	}
 }
 
-// resynced makes r wait to be readmitted.
-func resynced(t *testing.T, r *Service) {
+// resyncOrdered orders a resync, and returns the order as the node reads it.
+func resyncOrdered(t *testing.T, r *Service) *order {
 	t.Helper()
 	if _, err := OrderResync(t.Context(), r.Node.Data, "", nil, true); err != nil {
 		t.Fatal(err)
@@ -205,6 +205,13 @@ func resynced(t *testing.T, r *Service) {
 	if err != nil || o == nil {
 		t.Fatal(o, err)
 	}
+	return o
+}
+
+// resynced makes r wait to be readmitted.
+func resynced(t *testing.T, r *Service) {
+	t.Helper()
+	o := resyncOrdered(t, r)
 	if o.SetAside {
 		return
 	}
@@ -324,6 +331,56 @@ func TestUndoAfterReadmissionIsRefused(t *testing.T) {
 	}
 }
 
+// An operator takes a resync back just as the node begins with it.
+func TestUndoOfAResyncThatBeginsIsNotLost(t *testing.T) {
+	r := stopped(t, 4)
+	o := resyncOrdered(t, r)
+	at, err := OrderUndo(r.Node.Data, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := r.setAside(o); err != errNewOrder {
+		t.Fatalf("the resync continues: %v", err)
+	}
+	if err := r.carryOutOrder(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if d, err := Ordered(r.Node.Data, at); d == nil || err != nil || r.logTerm(t) != 4 {
+		t.Errorf("result: %+v %v; the log has term %d", d, err, r.logTerm(t))
+	}
+}
+
+// Whatever the node does with a resync when it is ordered again, the new order stays, and knows where the old log is.
+func TestOrderThatIsGivenWhileTheNodeWorksIsKept(t *testing.T) {
+	for name, step := range map[string]func(*Service, *order) error{
+		"it moves the log": (*Service).setAside,
+		"it is done":       func(r *Service, o *order) error { return o.done(r.Node, nil) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := stopped(t, 4)
+			path, second, _ := r.Node.Twice(orderFile)
+			for i := range 20 {
+				if err := errors.Join(os.RemoveAll(path), os.RemoveAll(second), os.RemoveAll(r.Node.Dir("raft")), os.MkdirAll(r.Node.Dir("raft"), 0o700)); err != nil {
+					t.Fatal(err)
+				}
+				began := time.Now()
+				o := resyncOrdered(t, r)
+				delay := time.Since(began) * time.Duration(i-10) / 5 // of the operator; if negative, of the node
+				ended := make(chan error)
+				time.AfterFunc(-delay, func() { ended <- step(r, o) })
+				time.Sleep(delay)
+				at, err := OrderResync(t.Context(), r.Node.Data, "", nil, true)
+				if failed := <-ended; err != nil || failed != nil && failed != errNewOrder {
+					t.Fatal(err, failed)
+				}
+				if now, err := ReadOrder(r.Node); err != nil || now == nil || !now.At.Equal(at) || now.Kept != o.Kept {
+					t.Fatalf("order %+v %v; want that of %v, with %q", now, err, at, o.Kept)
+				}
+			}
+		})
+	}
+}
+
 func TestResyncOfAnAgent(t *testing.T) {
 	r := stopped(t, 1)
 	r.Node.Role = model.RoleAgent
@@ -409,6 +466,19 @@ func TestResyncNeedsOtherMasters(t *testing.T) {
 		}
 	}
 	if o, err := ReadOrder(c); o != nil || err != nil {
+		t.Errorf("order %+v %v", o, err)
+	}
+}
+
+// A resync is ordered while a recovery waits for its confirmation. Without that order the master would start with no log.
+func TestRecoveryDoesNotReplaceAResync(t *testing.T) {
+	r := stopped(t, 4)
+	p := &Plan{config: r.Node, generation: config.Generation{Generation: wire.Generation{Number: 2}}}
+	resynced(t, r)
+	if _, err := p.Order(); model.CodeOf(err) != model.CodeConflict {
+		t.Error("got", err)
+	}
+	if o, err := ReadOrder(r.Node); err != nil || o == nil || o.Kind != orderResync {
 		t.Errorf("order %+v %v", o, err)
 	}
 }

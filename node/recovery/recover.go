@@ -124,8 +124,7 @@ func Prepare(ctx context.Context, data, run string) (*Plan, error) {
 		return nil, err
 	}
 	if o, _ := ReadOrder(c); o != nil && o.Kind == orderResync {
-		return nil, model.Errorf(model.CodeConflict, "this master waits to be readmitted by the others").
-			Because("a resync is in progress, and continues by itself").Try("to use its old log again: appliance recover --undo")
+		return nil, errResyncing
 	}
 	client, err := clientOf(c)
 	if err != nil {
@@ -145,6 +144,9 @@ func Prepare(ctx context.Context, data, run string) (*Plan, error) {
 	p.checkHarm(self, all)
 	return p, p.sign(all)
 }
+
+var errResyncing = model.Errorf(model.CodeConflict, "this master waits to be readmitted by the others").
+	Because("a resync is in progress, and continues by itself").Try("to use its old log again: appliance recover --undo")
 
 func loadMaster(data, run string) (config.Config, error) {
 	c, err := config.Load(data, run)
@@ -331,15 +333,20 @@ func (p *Plan) Order() (time.Time, error) {
 	}
 	now := time.Now().UTC()
 	p.generation.At = now
-	before, err := config.ReadGeneration(p.config)
-	if err != nil {
-		return now, err
-	}
-	if old, _ := ReadOrder(p.config); old != nil && old.Kind == orderRecover && old.Before.Number != 0 {
-		before = old.Before // that order may have been started
-	}
-	o := order{Kind: orderRecover, At: now, Generation: p.generation, Before: before}
-	return now, o.save(p.config)
+	return now, withOrderLock(p.config, func() error {
+		before, err := config.ReadGeneration(p.config)
+		if err != nil {
+			return err
+		}
+		switch old, _ := readOrder(p.config); {
+		case old != nil && old.Kind == orderResync: // since Prepare
+			return errResyncing
+		case old != nil && old.Kind == orderRecover && old.Before.Number != 0:
+			before = old.Before // that order may have been started
+		}
+		o := order{Kind: orderRecover, At: now, Generation: p.generation, Before: before}
+		return o.save(p.config)
+	})
 }
 
 // Ordered returns the result of the order given at that time, nil until it is

@@ -51,13 +51,15 @@ func OrderResync(ctx context.Context, data, run string, from []string, accept bo
 		}
 	}
 	o := &order{Kind: orderResync, At: time.Now().UTC(), Masters: addrs}
-	if c.Role != model.RoleMaster {
-		o.Kind = orderRefeed
-	} else if old, _ := ReadOrder(c); old != nil && old.Kind != orderRecover { // that one may have moved the log away
-		o.Kept, o.Before = old.Kept, old.Before
-		o.SetAside = old.SetAside && old.Kind == orderResync // an undo may have put the log back
-	}
-	return o.At, o.save(c)
+	return o.At, withOrderLock(c, func() error {
+		if c.Role != model.RoleMaster {
+			o.Kind = orderRefeed
+		} else if old, _ := readOrder(c); old != nil && old.Kind != orderRecover { // that one may have moved the log away
+			o.Kept, o.Before = old.Kept, old.Before
+			o.SetAside = old.SetAside && old.Kind == orderResync // an undo may have put the log back
+		}
+		return o.save(c)
+	})
 }
 
 func otherMasters(c config.Config, from []string) []string {
@@ -174,22 +176,25 @@ func OrderUndo(data, run string) (time.Time, error) {
 	if err != nil {
 		return time.Time{}, err
 	}
-	old, err := ReadOrder(c)
-	if err != nil {
-		return time.Time{}, err
-	}
-	if old == nil || old.Kind != orderResync && old.Kind != orderUndo {
-		return time.Time{}, errNoResync
-	}
-	o := *old
-	o.Kind, o.At = orderUndo, time.Now().UTC()
-	if old.Kind == orderResync {
-		o.Undoes = old.At
-	}
-	if !o.SetAside && o.Kept == "" { // not started, or a crash came in between
-		o.Kept = old.keepDir(c, asideName)
-	}
-	return o.At, o.save(c)
+	now := time.Now().UTC()
+	return now, withOrderLock(c, func() error {
+		old, err := readOrder(c)
+		if err != nil {
+			return err
+		}
+		if old == nil || old.Kind != orderResync && old.Kind != orderUndo {
+			return errNoResync
+		}
+		o := *old
+		o.Kind, o.At = orderUndo, now
+		if old.Kind == orderResync {
+			o.Undoes = old.At
+		}
+		if !o.SetAside && o.Kept == "" { // not started, or a crash came in between
+			o.Kept = old.keepDir(c, asideName)
+		}
+		return o.save(c)
+	})
 }
 
 var errNoResync = model.Errorf(model.CodeConflict, "there is no resync to undo").
@@ -235,20 +240,23 @@ func (r *Service) resync(ctx context.Context, o *order) error {
 	return nil
 }
 
+// setAside moves the log under the lock, so that a later order learns where it is.
 func (r *Service) setAside(o *order) error {
-	if g, err := config.ReadGeneration(r.Node); err == nil && o.Before.Number == 0 {
-		o.Before = g
-	}
-	dir := cmp.Or(o.Kept, o.keepDir(r.Node, asideName)) // an interrupted undo may have left a part there
-	kept, err := r.Node.Raft(nil, r.Log).SetAside(dir)
-	if err != nil {
-		return err
-	}
-	if kept {
-		o.Kept = dir
-	}
-	o.SetAside = true
-	return o.save(r.Node)
+	return o.unlessReplaced(r.Node, func() error {
+		if g, err := config.ReadGeneration(r.Node); err == nil && o.Before.Number == 0 {
+			o.Before = g
+		}
+		dir := cmp.Or(o.Kept, o.keepDir(r.Node, asideName)) // an interrupted undo may have left a part there
+		kept, err := r.Node.Raft(nil, r.Log).SetAside(dir)
+		if err != nil {
+			return err
+		}
+		if kept {
+			o.Kept = dir
+		}
+		o.SetAside = true
+		return o.save(r.Node)
+	})
 }
 
 func (r *Service) readmit(ctx context.Context, o *order) (term uint64, err error) {
@@ -292,11 +300,8 @@ func (r *Service) undo(o *order) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		// The resync continues: a master without a log must not start as if it
 		// had never had one.
-		if o.replaced(r.Node) {
-			return errNewOrder
-		}
 		back := &order{Kind: orderResync, At: o.Undoes, Masters: o.Masters, SetAside: true}
-		if err := back.save(r.Node); err != nil {
+		if err := o.unlessReplaced(r.Node, func() error { return back.save(r.Node) }); err != nil {
 			return err
 		}
 		return cmp.Or(o.note(r.Node, model.Errorf(model.CodeConflict, "there is no old log to put back").Because("%v", err).
