@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -234,5 +235,35 @@ func TestMountIsNotMadeWithoutItsStateFile(t *testing.T) {
 	if mounted(s.Target) {
 		t.Error("a dead mount is left")
 		must(t, ForceUnmount(t.Context(), s.StateDir, s.Target))
+	}
+}
+
+// A process that an earlier agent has started mounts while the next agent waits for its end, and is killed.
+func TestProcessThatMountsLateLeavesNoDeadMount(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
+	s := newVolume(t).spec(1)
+	s.Kernel = false
+	must(t, errors.Join(os.MkdirAll(s.StateDir, 0o755), os.MkdirAll(s.Target, 0o755)))
+	unmount := func() error { return Unmount(t.Context(), s.StateDir, s.Target) }
+	for name, next := range map[string]func() error{
+		"Unmount": unmount,
+		"Mount":   func() error { return errors.Join(Mount(t.Context(), s), unmount()) },
+	} {
+		exit, err := s.claim()
+		must(t, errors.Join(err, write(Status{Spec: s, Kind: KindFUSE, PID: math.MaxInt32}))) // no process has this id
+		ended := make(chan error)
+		go func() { ended <- next() }()
+		time.Sleep(200 * time.Millisecond) // it waits now
+		dev, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
+		must(t, err)
+		must(t, unix.Mount(s.Volume, s.Target, fuseType, 0, fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", dev.Fd())))
+		dev.Close()
+		exit()
+		if err := <-ended; err != nil || mounted(s.Target) {
+			t.Errorf("%s: %v; a dead mount is left: %t", name, err, mounted(s.Target))
+			must(t, ForceUnmount(t.Context(), s.StateDir, s.Target))
+		}
 	}
 }

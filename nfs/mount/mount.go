@@ -140,13 +140,30 @@ func Mount(ctx context.Context, s Spec) error {
 
 // clean removes a mount whose client has died.
 func clean(ctx context.Context, st Status) error {
+	if err := st.detach(); err != nil {
+		return err
+	}
+	if st.Kind == KindFUSE { // its process may still run, and has the same client identifier as the next
+		st.awaitExit(context.WithoutCancel(ctx)) // it may be saving changes
+	}
+	return st.forget()
+}
+
+func (st Status) detach() error {
 	if mounted(st.Target) {
 		if err := unix.Unmount(st.Target, unix.MNT_DETACH); err != nil && err != unix.EINVAL {
 			return fmt.Errorf("remove dead mount %s: %w", st.Target, err)
 		}
 	}
-	if st.Kind == KindFUSE { // its process may still run, and has the same client identifier as the next
-		st.awaitExit(context.WithoutCancel(ctx)) // it may be saving changes
+	return nil
+}
+
+// forget removes the state of a mount after awaitExit.
+func (st Status) forget() error {
+	if st.Kind == KindFUSE { // a process that was still starting may have mounted meanwhile
+		if err := st.detach(); err != nil {
+			return err
+		}
 	}
 	return errors.Join(gone(os.Remove(st.stateFile())), gone(os.Remove(st.lockFile())))
 }
@@ -236,7 +253,7 @@ func unmount(ctx context.Context, stateDir, target string, flags int) error {
 		return nil
 	}
 	st.awaitExit(ctx)
-	return errors.Join(gone(os.Remove(s.stateFile())), gone(os.Remove(s.lockFile())), gone(os.Remove(s.logFile())))
+	return errors.Join(st.forget(), gone(os.Remove(s.logFile())))
 }
 
 func (st Status) awaitExit(ctx context.Context) {
