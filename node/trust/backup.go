@@ -36,7 +36,7 @@ func (s *Secrets) AddSealKey(id string, key []byte) error {
 }
 
 // ResealAll encrypts the secrets that have another key with the cluster's own, so that all masters
-// can decrypt them.
+// can decrypt them. It ends with the first batch that has an error; the leader does the rest.
 func (s *Secrets) ResealAll(ctx context.Context) error {
 	t := s.trust.current()
 	if t == nil || t.Seal.Active == "" {

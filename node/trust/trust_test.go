@@ -695,3 +695,39 @@ func TestSecretIsUnreadableUntilAMasterHasItsKey(t *testing.T) {
 	}
 	w.until("none is named", func() bool { return len(Unreadable(w.Store.Snapshot())) == 0 })
 }
+
+// A restore ends at the first batch with a secret whose key the backup lacks. The leader encrypts the rest.
+func TestUnreadableSecretDoesNotKeepOthersFromTheClustersKey(t *testing.T) {
+	w, mm1 := newTestCluster(t)
+	cfg, err := w.join("mm2", model.RoleMaster, w.token(mm1, model.RoleMaster))
+	if err != nil {
+		t.Fatal(err)
+	}
+	mm2 := w.start(cfg, w.Store)
+	_, lost := newTestCluster(t)
+	w.Must(&command.PutSecret{Secret: model.Secret{Env: "test", Name: "a", Version: 1, Key: "seal-0", Wrapped: []byte("key")}})
+	for i := range resealBatch + 1 {
+		secret, err := lost.Secrets.Next("test", fmt.Sprint("db", i), []byte("as it was"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.Must(&command.PutSecret{Secret: *secret})
+	}
+	key, err := lost.dir.Key(lost.cluster.trust().Seal.Active)
+	if err := errors.Join(err, mm2.Secrets.AddSealKey(lost.cluster.trust().Seal.Active, key)); err != nil {
+		t.Fatal(err)
+	}
+	if err := mm2.Secrets.ResealAll(t.Context()); !errors.Is(err, os.ErrNotExist) {
+		t.Error(err)
+	}
+	foreign := func() (n int) {
+		for s := range state.Secrets.All(w.Store.Snapshot()) {
+			if s.Key != w.trust().Seal.Active {
+				n++
+			}
+		}
+		return n
+	}
+	mm1.lead()
+	w.until("all other secrets have the cluster's key", func() bool { return foreign() == 1 })
+}
