@@ -35,10 +35,29 @@ func StartSpace(dir string) error {
 	return checkSpace(dir)
 }
 
+// openLock opens the file for the locks of a data directory. On the directory itself, any user who may list it could take them.
+func openLock(dir string) (*os.File, error) {
+	return os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
+}
+
+// LockOrder waits until no other caller reads or changes an order of appliance recover in a data directory. The lock ends when
+// the file is closed. It is one of fcntl(2), and so independent of LockData.
+func LockOrder(dir string) (*os.File, error) {
+	f, err := openLock(dir)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLKW, &unix.Flock_t{Type: unix.F_WRLCK}); err != nil {
+		f.Close()
+		return nil, &os.PathError{Op: "lock", Path: f.Name(), Err: err}
+	}
+	return f, nil
+}
+
 // LockData makes this process the only node on a data directory. The lock ends
 // with the process. It waits up to 0.2 s for another holder, which may be Set.
 func LockData(dir string) (*os.File, error) {
-	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR|unix.O_CLOEXEC, 0o600)
+	f, err := openLock(dir)
 	if err != nil {
 		return nil, err
 	}

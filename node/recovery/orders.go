@@ -19,8 +19,6 @@ import (
 	"appliance/raft/pki"
 	"appliance/raft/sleep"
 	"appliance/raft/state"
-
-	"golang.org/x/sys/unix"
 )
 
 // orderFile is an operator's order for the log, carried out at the next start.
@@ -59,17 +57,13 @@ type OrderDone struct {
 	Err  *model.Error `json:"error,omitempty"`
 }
 
-// withOrderLock runs f while no other process reads or changes the order. The
-// lock is on the data directory itself, so it needs no disk space.
+// withOrderLock runs f while no other process reads or changes the order.
 func withOrderLock(c config.Config, f func() error) error {
-	dir, err := os.Open(c.Data)
+	lock, err := config.LockOrder(c.Data)
 	if err != nil {
 		return err
 	}
-	defer dir.Close()
-	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX); err != nil {
-		return &fs.PathError{Op: "flock", Path: c.Data, Err: err}
-	}
+	defer lock.Close()
 	return f()
 }
 

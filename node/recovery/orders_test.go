@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -378,6 +379,25 @@ func TestOrderThatIsGivenWhileTheNodeWorksIsKept(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// The node holds one lock while it runs, and any user who may list the data directory can take the other.
+func TestOtherLocksDoNotHoldUpAnOrder(t *testing.T) {
+	r := stopped(t, 4)
+	running, err := config.LockData(r.Node.Data)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer running.Close()
+	dir, err := os.Open(r.Node.Data)
+	if err != nil || syscall.Flock(int(dir.Fd()), syscall.LOCK_EX) != nil {
+		t.Fatal("cannot lock the directory:", err)
+	}
+	defer dir.Close()
+	release := time.AfterFunc(time.Minute, func() { running.Close(); dir.Close() })
+	if resyncOrdered(t, r); !release.Stop() {
+		t.Error("it has waited")
 	}
 }
 
