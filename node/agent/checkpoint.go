@@ -20,7 +20,7 @@ type checkpoint struct {
 	// Local has the identities of the task's local volumes, by name. After a restart the state may be older than the task, and
 	// have a removed volume of the same name.
 	Local map[string]string `json:"local,omitempty"`
-	// Exit is that of a job that has ended by itself. Its container may be gone before Status says so.
+	// Exit is that of a job that has ended by itself, once its volumes are saved. Its container may be gone before Status says so.
 	Exit *runtime.Exit `json:"exit,omitempty"`
 }
 

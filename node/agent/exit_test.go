@@ -100,34 +100,19 @@ func TestJobKeepsItsResultIfTheAgentCrashesWhileItIsRemoved(t *testing.T) {
 	}
 }
 
-// slowWait is a driver that needs a moment to report an exit, like a real engine.
-type slowWait struct{ runtime.Runtime }
-
-func (r slowWait) Wait(ctx context.Context, id string) (runtime.Exit, error) {
-	time.Sleep(10 * time.Millisecond)
-	return r.Runtime.Wait(ctx, id)
-}
-
-func TestJobThatIsStoppedAfterItsExitKeepsItsResultWithTheNextAgent(t *testing.T) {
+// What the job has written is lost with the memory of its node.
+func TestJobHasNotCompletedIfThePowerFailsWhileItsVolumesAreSaved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBench(t)
-		b.driver = slowWait{b.engine.Open()}
 		b.must(os.WriteFile(b.dir+"/unsaved", nil, 0o600))
 		b.runJob(notes)
 		b.engine.Exit(containerID("web.1"), 0)
 		time.Sleep(time.Second)
-		b.do(&command.StopTasks{Tasks: []string{"web.1"}, Why: "scaled down"})
-		b.stop()
-		b.start()
-		time.Sleep(time.Second)
-		if task := b.task("web.1"); !task.Live() {
-			t.Errorf("it is %s before its changes are saved", task.Status.State)
-		}
+		b.saveNoMore()()
+		b.engine = newBench(t).engine
 		b.must(os.Remove(b.dir + "/unsaved"))
-		b.endsAs(model.TaskFinished, 0)
-		if ids := b.engine.IDs(); len(ids) != 0 {
-			t.Errorf("containers %v", ids)
-		}
+		b.start()
+		b.state("web.1", model.TaskLost)
 	})
 }
 

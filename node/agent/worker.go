@@ -106,7 +106,7 @@ func (w *worker) run(ctx context.Context) {
 		w.set(func(st *model.TaskStatus) { st.Healthy, st.Message = nil, "" })
 	}
 	if w.exit != nil {
-		w.discard(ctx, false, func() { w.end(*w.exit, nil, false) })
+		w.removeAndEnd(ctx, false, func() { w.end(*w.exit, nil, false) })
 		return
 	}
 	if w.status.State.Rank() < model.TaskRunning.Rank() {
@@ -127,11 +127,14 @@ func (w *worker) run(ctx context.Context) {
 	}
 	// To save its changes may take long.
 	byItself := err == nil && !w.stopRequested()
-	if byItself && (w.spec.Once || w.task.Foreign != nil) { // the next agent may have to restart other tasks
+	end := func() { w.end(exit, err, !byItself && w.stopRequested()) }
+	if !byItself || !w.spec.Once && w.task.Foreign == nil { // the next agent may have to restart such a task
+		w.discard(ctx, err != nil, end)
+	} else if w.saveVolumes(ctx); ctx.Err() == nil { // a power cut before that loses the job's work
 		w.exit = &exit
 		_ = w.save() // it is logged; the removal may free the disk
+		w.removeAndEnd(ctx, false, end)
 	}
-	w.discard(ctx, err != nil, func() { w.end(exit, err, !byItself && w.stopRequested()) })
 }
 
 // startTries is how often a start is tried if the cause may be temporary, such
@@ -264,6 +267,11 @@ func (w *worker) discard(ctx context.Context, mayRun bool, end func()) {
 	} else if w.saveVolumes(ctx); ctx.Err() != nil {
 		return // the next agent continues, and needs the container for its exit code
 	}
+	w.removeAndEnd(ctx, mayRun, end)
+}
+
+// removeAndEnd is discard without saving volumes.
+func (w *worker) removeAndEnd(ctx context.Context, mayRun bool, end func()) {
 	err := w.remove(ctx)
 	switch {
 	case err == nil:
