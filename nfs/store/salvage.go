@@ -1,6 +1,7 @@
 package store
 
 import (
+	"bytes"
 	"fmt"
 	"iter"
 	"slices"
@@ -70,12 +71,21 @@ func (s *Salvage) Lose(part string, from, to int64) bool {
 	return data
 }
 
+// WereLost takes the content of the backup's own LostPart, for Paths.
+func (s *Salvage) WereLost(part []byte) {
+	for line := range bytes.Lines(part) {
+		var ino Ino
+		_, _ = fmt.Sscan(string(line), &ino) // RestorePart checks it
+		s.damaged[ino] = true
+	}
+}
+
 // Lost returns the content of a LostPart for what Lose was told. A backup may have several such parts.
 func (s *Salvage) Lost() []byte { return s.lost }
 
-// Paths returns all names that the files of Lose had when the backup began, from the root of the volume.
-func (s *Salvage) Paths() iter.Seq[string] {
-	return func(yield func(string) bool) {
+// Paths returns the files with lost blocks, with each path from the root of the volume that they had when the backup began.
+func (s *Salvage) Paths() iter.Seq2[Ino, string] {
+	return func(yield func(Ino, string) bool) {
 		type open struct {
 			name string
 			left []*DirEntry
@@ -94,7 +104,7 @@ func (s *Salvage) Paths() iter.Seq[string] {
 				for _, d := range dirs {
 					path.WriteString(d.name + "/")
 				}
-				if !yield(path.String() + e.Name) {
+				if !yield(e.Ino, path.String()+e.Name) {
 					return
 				}
 			}

@@ -29,8 +29,8 @@ func (r *reader) salvage(ctx context.Context, part string, out *Restored, use fu
 	if copying.Wait(); err != nil {
 		return err
 	}
-	for path := range left.parts.Paths() {
-		r.report(fmt.Sprintf("damaged: %q", path))
+	for ino, path := range left.parts.Paths() {
+		r.report(fmt.Sprintf("damaged: %q (inode %d)", path, ino))
 		if !slices.Contains(out.Damaged, part) {
 			out.Damaged = append(out.Damaged, part)
 		}
@@ -90,6 +90,9 @@ func (a *remains) copyTo(out *tar.Writer) error {
 			return err
 		}
 	}
+	if _, err := a.in.Peek(1); err != io.EOF { // a wrong guess has led into a file that is such an archive
+		return cmp.Or(err, beyondSalvage(cmp.Or(a.last, tar.ErrHeader)))
+	}
 	if err := out.WriteHeader(volumes.PartHeader(store.LostPart, int64(len(a.parts.Lost())))); err != nil {
 		return err
 	}
@@ -147,9 +150,9 @@ func (a *remains) guess() (*tar.Header, error) {
 
 // content copies that of a part. The first one is the inode table.
 func (a *remains) content(head *tar.Header, out io.Writer) error {
-	var table bytes.Buffer
-	if a.parts == nil {
-		out = io.MultiWriter(out, &table)
+	var kept bytes.Buffer
+	if a.parts == nil || head.Name == store.LostPart {
+		out = io.MultiWriter(out, &kept)
 	}
 	from := a.off
 	_, err := io.CopyN(out, a, head.Size)
@@ -161,8 +164,12 @@ func (a *remains) content(head *tar.Header, out io.Writer) error {
 			return beyondSalvage(g.Err)
 		}
 	}
-	if err == nil && a.parts == nil {
-		a.parts, err = store.NewSalvage(table.Bytes())
+	switch {
+	case err != nil:
+	case a.parts == nil:
+		a.parts, err = store.NewSalvage(kept.Bytes())
+	case head.Name == store.LostPart:
+		a.parts.WereLost(kept.Bytes())
 	}
 	return err
 }

@@ -15,11 +15,13 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/iotest"
 
 	"appliance/nfs/proto"
 	"appliance/nfs/store"
 	"appliance/node/backup/restic"
 	"appliance/node/volumes"
+	"appliance/raft/state"
 )
 
 const block = 4 << 10
@@ -132,7 +134,12 @@ func (s *sample) salvage(t *testing.T, gaps ...restic.Gap) (*store.Volume, []str
 	if err != nil {
 		t.Fatal(err)
 	}
-	return v, slices.Sorted(left.parts.Paths()), nil
+	var paths []string
+	for _, path := range left.parts.Paths() {
+		paths = append(paths, path)
+	}
+	slices.Sort(paths)
+	return v, paths, nil
 }
 
 // expect returns the blocks in gaps, and whether they are all that is lost.
@@ -236,7 +243,37 @@ func TestSalvageRestoresWhatIsLeftOfAVolume(t *testing.T) {
 			t.Errorf("%+v: the rest of the file is not restored", what)
 		}
 	}
-	if b, err := next.Create(ctx, Place{Repository: t.TempDir(), Password: at.Password}, 0, quiet); err != nil || !slices.Equal(b.Damaged, []string{"volumes/shop"}) {
-		t.Errorf("the next backup hides the damage: %+v %v", b, err)
+	at.Repository = t.TempDir()
+	b, err := next.Create(ctx, at, 0, quiet)
+	if err != nil || !slices.Equal(b.Damaged, []string{"volumes/shop"}) {
+		t.Fatalf("the next backup hides the damage: %+v %v", b, err)
+	}
+	said := ""
+	_, err = next.Restore(ctx, at, Selection{ID: b.ID, Volume: "shop", Salvage: true}, func(line string) { said += line })
+	if err != nil || !strings.Contains(said, `"/file"`) {
+		t.Errorf("damage from before the backup is not named: %s, %v", said, err)
+	}
+}
+
+// A wrong guess may lead to the expected header in a file that is an archive itself.
+func TestSalvageNeedsTheEndOfTheArchive(t *testing.T) {
+	s := newSample(t)
+	s.archive = append(s.archive, make([]byte, tarBlock)...)
+	if _, _, err := s.salvage(t, restic.Gap{From: s.parts[1].head, To: s.parts[1].to}); !errors.Is(err, restic.ErrDamaged) {
+		t.Error("got", err)
+	}
+}
+
+// The list of lost blocks comes last. Without it they would be zeros.
+func TestConnectionThatEndsIsNotTheEndOfAVolume(t *testing.T) {
+	m := newMaster(t, "m")
+	m.volume(t, "shop", "text")
+	var archive bytes.Buffer
+	if err := m.Volumes.Backup(t.Context(), state.Volumes.Get(m.Cluster.Store.Snapshot(), "shop"), &archive); err != nil {
+		t.Fatal(err)
+	}
+	archive.Truncate(archive.Len() - 2*tarBlock)
+	if _, err := m.Volumes.Restore(t.Context(), "copy", io.MultiReader(&archive, iotest.ErrReader(fmt.Errorf("read: %w", io.EOF)))); err == nil {
+		t.Error("it counts as complete")
 	}
 }

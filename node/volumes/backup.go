@@ -163,7 +163,7 @@ func (v *Service) Restore(ctx context.Context, name string, in io.Reader) (model
 	parts := tar.NewReader(&careful{Reader: in, dir: diskOf(v.Node)})
 	for ctx.Err() == nil {
 		head, err := parts.Next()
-		if errors.Is(err, io.EOF) {
+		if err == io.EOF { // the error of a connection may wrap it
 			return vol, v.finishRestore(r, vol.Identity())
 		}
 		if err == nil {
