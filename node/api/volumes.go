@@ -239,9 +239,6 @@ func (s *Server) createVolume(ctx context.Context, in *NewVolume) (any, error) {
 
 // checkAppSizes refuses a limit that the next instance of an app would replace with the size in its app file.
 func checkAppSizes(snap *state.Snapshot, in *ResizeVolume) error {
-	if v := state.Volumes.Get(snap, in.Name); v == nil || v.Local {
-		return nil
-	}
 	tasks := slices.DeleteFunc(slices.Collect(state.Tasks.All(snap)), func(t *model.Task) bool { return !t.Live() })
 	for a := range state.Apps.All(snap) { // the first instance of each, which it may not have at the moment
 		tasks = append(tasks, &model.Task{App: a.ID, Release: a.Release})
@@ -259,12 +256,17 @@ func checkAppSizes(snap *state.Snapshot, in *ResizeVolume) error {
 }
 
 func (s *Server) resizeVolume(ctx context.Context, in *ResizeVolume) (any, error) {
-	if err := checkAppSizes(s.Store.Snapshot(), in); err != nil {
+	snap := s.Store.Snapshot()
+	vol := state.Volumes.Get(snap, in.Name)
+	if vol == nil {
+		return nil, model.UnknownVolume(in.Name)
+	}
+	if err := checkAppSizes(snap, in); err != nil && !vol.Local { // the command refuses those, and says why
 		return nil, err
 	}
-	_, err := command.Do(ctx, s.Proposer, &command.ResizeVolume{Name: in.Name, MaxBytes: in.MaxBytes, At: time.Now().UTC()})
+	_, err := command.Do(ctx, s.Proposer, command.NewResizeVolume(snap, vol, in.MaxBytes, time.Now().UTC()))
 	out := VolumeResized{ResizeVolume: *in}
-	if vol := state.Volumes.Get(s.Store.Snapshot(), in.Name); err == nil && vol != nil && in.MaxBytes > 0 && s.Volumes != nil {
+	if err == nil && in.MaxBytes > 0 && s.Volumes != nil {
 		out.Note = excess(in, s.Volumes.Status(ctx)[vol.Identity()])
 	}
 	return out, err

@@ -77,14 +77,18 @@ type MoveVolume struct {
 
 // NewMoveVolume returns a command that only raises the epoch of v. The caller sets what else shall change.
 func NewMoveVolume(s *state.Snapshot, v *model.Volume) *MoveVolume {
-	return &MoveVolume{Name: v.Name, Identity: expectedIdentity(s, v), Epoch: v.Epoch, Primary: v.Primary, InSync: v.InSync, Members: v.Members, Next: v.Next}
+	return &MoveVolume{Name: v.Name, Identity: expectedIdentity(s, v, levelExpectedIdentity), Epoch: v.Epoch, Primary: v.Primary, InSync: v.InSync, Members: v.Members, Next: v.Next}
 }
 
-// levelExpectedIdentity is the protocol level from which on a late command spares the next volume of its name.
-const levelExpectedIdentity = 10
+// The protocol levels from which on a late command spares the next volume of its name.
+const (
+	levelExpectedIdentity = 10 // moves and removals
+	levelResizeIdentity   = 14
+)
 
-func expectedIdentity(s *state.Snapshot, v *model.Volume) string {
-	if ClusterLevel(s) < levelExpectedIdentity {
+// expectedIdentity returns that of v, or "" below a protocol level.
+func expectedIdentity(s *state.Snapshot, v *model.Volume, level int) string {
+	if ClusterLevel(s) < level {
 		return ""
 	}
 	return v.Identity()
@@ -161,13 +165,19 @@ type ResizeVolume struct {
 	Name     string    `json:"name"`
 	MaxBytes uint64    `json:"maxBytes"` // see model.Volume
 	At       time.Time `json:"at"`
+	Identity string    `json:"identity,omitempty" level:"14"` // expected; "": any
+}
+
+// NewResizeVolume returns the command that sets the limit of v, and of no later volume of its name.
+func NewResizeVolume(s *state.Snapshot, v *model.Volume, maxBytes uint64, at time.Time) *ResizeVolume {
+	return &ResizeVolume{Name: v.Name, Identity: expectedIdentity(s, v, levelResizeIdentity), MaxBytes: maxBytes, At: at}
 }
 
 func (c *ResizeVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
-	old := state.Volumes.Get(&tx.Snapshot, c.Name)
+	old, err := expectedVolume(&tx.Snapshot, c.Name, c.Identity)
 	switch {
-	case old == nil:
-		return nil, model.UnknownVolume(c.Name)
+	case err != nil:
+		return nil, err
 	case old.Local && old.MaxBytes == 0:
 		return nil, model.Errorf(model.CodeConflict, "volume %s cannot have a limit", c.Name).Because("it is a directory on the disk of one node")
 	case old.Local:
@@ -196,7 +206,7 @@ type DeleteVolume struct {
 
 // NewDeleteVolume returns the command that removes v, and no later volume of its name.
 func NewDeleteVolume(s *state.Snapshot, v *model.Volume, at time.Time) *DeleteVolume {
-	return &DeleteVolume{Name: v.Name, Identity: expectedIdentity(s, v), At: at}
+	return &DeleteVolume{Name: v.Name, Identity: expectedIdentity(s, v, levelExpectedIdentity), At: at}
 }
 
 // levelLostLocal is the protocol level from which on a local volume can be removed while tasks wait for its node.

@@ -190,11 +190,12 @@ func TestLocalVolumeOfARemovedNodeIsReplaced(t *testing.T) {
 
 // Both volumes have the same epoch. The move would call a copy complete that the next one does not have.
 func TestLateCommandsSpareTheNextVolumeOfTheirName(t *testing.T) {
-	for _, level := range []int{levelExpectedIdentity - 1, levelExpectedIdentity} {
+	for _, level := range []int{levelExpectedIdentity - 1, levelExpectedIdentity, levelResizeIdentity - 1, levelResizeIdentity} {
 		store, do := ofMasters(t, level)
 		volume := func() *model.Volume { return state.Volumes.Get(store.Snapshot(), "data") }
 		commands := func() []Command {
-			return []Command{NewMoveVolume(store.Snapshot(), volume()), NewDeleteVolume(store.Snapshot(), volume(), noon)}
+			s, v := store.Snapshot(), volume()
+			return []Command{NewResizeVolume(s, v, 1<<20, noon), NewMoveVolume(s, v), NewDeleteVolume(s, v, noon)}
 		}
 		do(&PutVolume{Volume: model.Volume{Name: "data", ID: "one", Primary: "n1", InSync: []string{"n1", "n2"}}})
 		late := commands()
@@ -205,6 +206,9 @@ func TestLateCommandsSpareTheNextVolumeOfTheirName(t *testing.T) {
 		}
 		if level < levelExpectedIdentity {
 			continue
+		}
+		if level < levelResizeIdentity {
+			late = late[1:]
 		}
 		do(&PutVolume{Volume: model.Volume{Name: "data", ID: "two", Primary: "n1", InSync: []string{"n1"}}})
 		next := volume()
