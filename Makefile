@@ -17,9 +17,9 @@ RACE     := -race $(foreach p,golang.org/x/crypto/scrypt golang.org/x/crypto/blo
 export GORACE ?= atexit_sleep_ms=0
 
 BUILD_DEPS := gcc libc6-dev libseccomp-dev pkg-config
-TEST_DEPS  := git curl docker.io ruby nftables iproute2 keepalived nginx haproxy postgresql redis-server nodejs python3 restic e2fsprogs systemd openssh-client openssh-server
-BENCH_DEPS := $(if $(shell command -v npm),,npm) php-cli
-TEST_TOOLS := github.com/versity/versitygw/cmd/versitygw@v1.8.0
+TEST_DEPS  := git curl docker.io ruby nftables iproute2 keepalived nginx haproxy postgresql redis-server python3 restic e2fsprogs systemd openssh-client openssh-server
+BENCH_DEPS := php-cli
+TEST_TOOLS := github.com/versity/versitygw/cmd/versitygw@v1.12.0
 TOOLS      := $(CURDIR)/bin/tools
 
 .PHONY: help deps test-deps build build-skewed quick test e2e labs vet fmt lint fuzz sim simulated chaos chaos-volumes chaos-vip chaos-long vm-binaries vm-test bench bench-kernel bench-start bench-proxy bench-vip bench-volumes demo demo-down clean
@@ -163,7 +163,7 @@ vm-test: vm-binaries ## boot Debian in virtual machines: systemd, provisioning, 
 
 bench-kernel: vm-binaries ## compare a volume with NFS-Ganesha, both mounted by the kernel of a virtual machine (root; 10 to 35 minutes)
 	$(call install,$(BENCH_DEPS))
-	cd bin/vm && npm pack --silent lodash@4.17.21
+	cd bin/vm && npm pack --silent lodash@4.18.1
 	$(ROOT) bin/vm-test bench bin/vm-bench-disks
 
 demo: build bin/pebble ## show the product in a lab on this machine (root); the lab stays up

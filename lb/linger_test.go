@@ -45,9 +45,14 @@ func TestClientThatReadsAfterItsUpload(t *testing.T) {
 func TestAppReadsTheExpectedBodyAfterItsHead(t *testing.T) {
 	in := startIngress(t, Server{})
 	b, _ := backend(t, "a", func(w http.ResponseWriter, r *http.Request) {
-		rc := http.NewResponseController(w)
-		_, _ = rc.EnableFullDuplex(), rc.Flush()
-		_, _ = io.Copy(w, r.Body)
+		c, buffered, err := http.NewResponseController(w).Hijack() // net/http itself gives the body up after such a head
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer c.Close()
+		fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", r.ContentLength)
+		_, _ = io.CopyN(c, buffered, r.ContentLength)
 	})
 	in.route(t, Options{}, b)
 	c, answers := dialWith(t, in.addr, "POST / HTTP/1.1\r\nHost: app\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n")

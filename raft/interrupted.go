@@ -7,7 +7,7 @@ import (
 	hraft "github.com/hashicorp/raft"
 )
 
-// Some changes of hashicorp/raft 1.7.3 take two writes, and it does not recover from a crash or an error in between. That is
+// Some changes of hashicorp/raft 1.8.0 take two writes, and it does not recover from a crash or an error in between. That is
 // done here, before it starts.
 
 // completeInstall deletes a log that does not lead to the newest snapshot, as raft does after it has stored one of the

@@ -21,7 +21,7 @@ const endCheckLimit = time.Second
 // endCheck detects that raft refuses every append because it assumes another last index than the log has. A restart
 // repairs that, since the last index on disk is the true one. There are two cases:
 //   - ErrLostEnd: InstallSnapshot empties a monotonic log, but if that log reached beyond the snapshot (entries of a
-//     deposed leader that no other master has), hashicorp/raft 1.7.3 keeps the old last index in memory. It then does not
+//     deposed leader that no other master has), hashicorp/raft 1.8.0 keeps the old last index in memory. It then does not
 //     find the entry before an append, refuses it, and gets the same snapshot again and again.
 //   - ErrUnknownEnd: a write failed although the entries were stored. diskLog detects the known cause (falseFailure);
 //     this check finds any other.

@@ -316,7 +316,7 @@ func TestMastersAtOtherAddresses(t *testing.T) {
 		if err := lead.Node.AddStandby(t.Context(), m.ID, m.Addr); err != nil {
 			t.Fatal(err)
 		}
-		// Until all have answered: hashicorp/raft 1.7.3 then reads the follower's id without the lock under which the next
+		// Until all have answered: hashicorp/raft 1.8.0 then reads the follower's id without the lock under which the next
 		// change writes the same id again (updateLastAppended), and the race detector may see that.
 		rafttest.Put(t, lead.Node, "changed")
 		for _, other := range c.Members {

@@ -9,7 +9,7 @@ import (
 	hraft "github.com/hashicorp/raft"
 )
 
-// receiver changes requests of other masters that hashicorp/raft 1.7.3 would handle wrongly, before raft gets them:
+// receiver changes requests of other masters that hashicorp/raft 1.8.0 would handle wrongly, before raft gets them:
 //   - A late snapshot of the same term replaces newer entries, which this master has acknowledged. Here it is answered
 //     as installed, since all of it is in the log or applied.
 //   - An append that begins before the first entry of the log is refused, also if a snapshot covers the missing

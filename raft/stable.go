@@ -15,7 +15,7 @@ const (
 	keyVoteCandidate = "LastVoteCand"
 )
 
-// stable stores the term and the vote. It keeps two rules that hashicorp/raft 1.7.3 does not:
+// stable stores the term and the vote. It keeps two rules that hashicorp/raft 1.8.0 does not:
 //   - Only raft's main loop changes the term. Raft handles heartbeats beside it, also those of a later term. The term could
 //     then go back, so that a master acknowledges entries of a leader that it has voted out; or a deposed leader could make
 //     entries with the term of its successor (issue 695).

@@ -231,7 +231,7 @@ func (t *transport) AppendEntries(id hraft.ServerID, target hraft.ServerAddress,
 }
 
 // awaitReturn returns when a server that could not be reached answers heartbeats, or gets no entries from this node any
-// more. hashicorp/raft 1.7.3 doubles its pause after each failed append, up to 10 s, and nothing ends that pause: a master
+// more. hashicorp/raft 1.8.0 doubles its pause after each failed append, up to 10 s, and nothing ends that pause: a master
 // that has returned would get no entries for so long, although a majority may depend on it.
 func (t *transport) awaitReturn(id hraft.ServerID, term uint64) {
 	t.away.Store(id, true)

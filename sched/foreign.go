@@ -3,8 +3,7 @@ package sched
 import (
 	"crypto/sha256"
 	"encoding/binary"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"appliance/raft/model"
 )

@@ -10,7 +10,7 @@ import (
 
 	"appliance/raft/model"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 )
 
 // appFile is the file in a project's repository that says how to build the image
@@ -90,9 +90,12 @@ func loadAppFile(path string) (*appFile, error) {
 }
 
 // textual makes the values of env, labels and sysctls strings, exactly as written:
-// an unquoted 8080 or 1.10 must not become a number.
+// an unquoted 8080 or 1.10 must not become a number. It also keeps values that are a plain <<.
 func textual(n *yaml.Node) {
 	for i, c := range n.Content {
+		if c.Tag == "!!merge" && (n.Kind != yaml.MappingNode || i%2 == 1) {
+			c.Tag = "!!str" // findings/yaml-drops-merge-sign-as-value.sh
+		}
 		if n.Kind != yaml.MappingNode || i%2 == 1 || !slices.Contains([]string{"env", "labels", "sysctls"}, c.Value) {
 			textual(c)
 			continue

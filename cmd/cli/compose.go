@@ -16,7 +16,7 @@ import (
 	"appliance/raft/model"
 
 	"github.com/spf13/cobra"
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 )
 
 // composeFlags are the flags that Compose files need.

@@ -122,6 +122,25 @@ services:
 	}
 }
 
+// A plain value can be any word, also one that YAML uses in other places.
+func TestNoValueIsLost(t *testing.T) {
+	for _, word := range []string{"<<", "=", "<", ".inf", "-.5", "1_000", "0b11", "1e3", "12:30:45", "off"} {
+		l := load(t, write(t, "compose.yaml", strings.ReplaceAll(`
+x-base: &base {image: web}
+services:
+  web:
+    <<: *base
+    command: [a, WORD, b]
+    environment:
+      VALUE: WORD
+`, "WORD", word)), "compose.yaml")
+		web := l.Services["web"]
+		if value := web.Environment.ToMapping()["VALUE"]; value != word || !slices.Equal(web.Command, []string{"a", word, "b"}) || web.Image != "web" {
+			t.Errorf("%s: the variable is %q, the command %q, the image %q", word, value, web.Command, web.Image)
+		}
+	}
+}
+
 // quote changes only how values are read, and only those that would change.
 func FuzzQuote(f *testing.F) {
 	for _, seed := range []string{"a: 01234\nb: [1.10, {c: True}]", "&x a: &y 010\nb: *y", "a: !reset null\n<<: {d: 1e3}", "- 2024-01-01\n- ~\n- ''", "a: |\n  01\n"} {
@@ -383,6 +402,20 @@ func why(err error) string {
 		return e.What + ": " + e.Why
 	}
 	return fmt.Sprint(err)
+}
+
+// Jobs do not run, so what only they use is no reason to refuse a file.
+func TestResourcesOfJobsAreUnused(t *testing.T) {
+	_, p := convert(t, `
+services: {web: {image: web}}
+jobs: {report: {image: x, triggers: {manual: true}, networks: [back], volumes: ["share:/data"], secrets: [unset]}}
+networks: {back: {internal: true}}
+volumes: {share: {driver: other}}
+secrets: {unset: {environment: UNSET_SECRET}}
+`)
+	if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "jobs has no effect") {
+		t.Errorf("%q", p.Warnings)
+	}
 }
 
 func TestRefusalsCanBeAccepted(t *testing.T) {

@@ -75,7 +75,7 @@ func Load(ctx context.Context, o Options) (*Loaded, error) {
 	files := &verbatim{dir: dir, copies: map[string]string{}, homes: map[string]string{}}
 	profiles := cli.WithDefaultProfiles(o.Profiles...)
 	project, err := cli.NewProjectOptions(nil, cli.WithWorkingDirectory(home), cli.WithOsEnv, cli.WithEnvFiles(o.EnvFiles...), cli.WithDotEnv,
-		profiles, cli.WithName(o.Project), cli.WithResourceLoader(files), cli.WithoutUnnecessaryResources, cli.WithLoadOptions(withNumbers, loader.WithUnsupportedAttributesCheck(patterns(), out.report)))
+		profiles, cli.WithName(o.Project), cli.WithResourceLoader(files), cli.WithLoadOptions(withNumbers, loader.WithUnsupportedAttributesCheck(patterns(), out.report)))
 	if err != nil {
 		return nil, invalid(o.Files[0], err)
 	}
@@ -94,6 +94,8 @@ func Load(ctx context.Context, o Options) (*Loaded, error) {
 	if err != nil {
 		return nil, invalid(o.Files[0], files.original(err))
 	}
+	out.Jobs = nil // they do not run, so they need no resources
+	out.Project = out.WithoutUnnecessaryResources()
 	out.Findings = slices.DeleteFunc(out.Findings, func(f Finding) bool {
 		return f.Name != "" && !out.uses(f.Section, f.Name)
 	})

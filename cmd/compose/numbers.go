@@ -2,7 +2,6 @@ package compose
 
 import (
 	"fmt"
-	"maps"
 	"reflect"
 	"strconv"
 	"strings"
@@ -24,7 +23,7 @@ func withNumbers(o *loader.Options) {
 	if o.Interpolate == nil {
 		return // compose-go also calls it before it has read the files
 	}
-	all := casts(maps.Clone(o.Interpolate.TypeCastMapping)) // the original is a global variable
+	all := casts(o.Interpolate.TypeCastMapping)
 	for _, owner := range []string{"services.*", "jobs.*"} {
 		for _, field := range []string{"volumes.[].tmpfs", "secrets.[]", "configs.[]", "build.secrets.[]"} {
 			all[tree.Path(owner+"."+field+".mode")] = octal
@@ -32,7 +31,6 @@ func withNumbers(o *loader.Options) {
 	}
 	all.add(service+"."+Extension, reflect.TypeFor[model.AppSpec]())
 	all.add("volumes.*."+Extension, reflect.TypeFor[volumeExtension]())
-	o.Interpolate.TypeCastMapping = all
 }
 
 // add adds the numbers and booleans of a type, by their names in JSON.

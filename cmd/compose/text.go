@@ -97,7 +97,8 @@ func quote(n *yaml.Node) (changed bool) {
 		}
 		const quoted = yaml.SingleQuotedStyle | yaml.DoubleQuotedStyle | yaml.LiteralStyle | yaml.FoldedStyle | yaml.TaggedStyle
 		var value any
-		if c.Style&quoted != 0 || c.Decode(&value) != nil || value == nil || fmt.Sprint(value) == c.Value {
+		lost := c.Value == "<<" // findings/yaml-drops-merge-sign-as-value.sh
+		if c.Style&quoted != 0 || !lost && (c.Decode(&value) != nil || value == nil || fmt.Sprint(value) == c.Value) {
 			continue
 		}
 		c.Style, c.Tag, changed = yaml.DoubleQuotedStyle, "!!str", true

@@ -5,8 +5,7 @@ import (
 	"encoding/binary"
 	"net/http"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"appliance/raft/command"
 	"appliance/raft/model"
@@ -38,7 +37,7 @@ func (s *Server) eventFire(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	e := eventJSON{
-		ID: uuid.NewString(), Name: name, Payload: payload, NodeFilter: q.Get("node"), ServiceFilter: q.Get("service"),
+		ID: uuid.New().String(), Name: name, Payload: payload, NodeFilter: q.Get("node"), ServiceFilter: q.Get("service"),
 		TagFilter: q.Get("tag"), Version: 1,
 	}
 	if len(payload) == 0 {

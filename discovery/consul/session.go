@@ -7,8 +7,7 @@ import (
 	"net/url"
 	"slices"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"appliance/discovery"
 	"appliance/raft/command"
@@ -91,7 +90,7 @@ func (s *Server) sessionCreate(w http.ResponseWriter, r *http.Request) error {
 // session converts a request to a session, with defaults, and validates it.
 func (s *Server) session(req sessionRequest) (model.Session, error) {
 	row := model.Session{
-		ID: uuid.NewString(), Name: req.Name, Node: req.Node, Behavior: req.Behavior, LockDelay: defaultLockDelay,
+		ID: uuid.New().String(), Name: req.Name, Node: req.Node, Behavior: req.Behavior, LockDelay: defaultLockDelay,
 		Checks: []string{discovery.SerfHealth}, RenewedAt: time.Now(),
 	}
 	if row.Node == "" {

@@ -20,7 +20,7 @@ type Transport = memberlist.Transport
 // Packet is a packet received by a Transport.
 type Packet = memberlist.Packet
 
-// gated is a Transport that delivers nothing until open is closed. memberlist 0.6.0 listens before it has added the local
+// gated is a Transport that delivers nothing until open is closed. memberlist 0.7.0 listens before it has added the local
 // node. A message about the node's previous process that arrives in between can leave it dead in its own list, for good.
 type gated struct {
 	Transport

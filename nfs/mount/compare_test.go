@@ -117,8 +117,8 @@ var measures = []measure{
 var programs = []struct{ name, prepare, run string }{
 	{"git-status", `git init -q && mkdir $(seq 50) && for i in $(seq 2000); do echo $i > $((i % 50 + 1))/$i; done
 		git add -A && git -c user.name=a -c user.email=a@example.org commit -qm all`, `git status --porcelain`},
-	{"npm-install", `npm pack --silent ${APPLIANCE_TEST_LODASH:-lodash@4.17.21}`,
-		`rm -rf node_modules && npm install --offline --no-audit --no-fund --silent ./lodash-4.17.21.tgz`},
+	{"npm-install", `npm pack --silent ${APPLIANCE_TEST_LODASH:-lodash@4.18.1}`,
+		`rm -rf node_modules && npm install --offline --no-audit --no-fund --silent ./lodash-4.18.1.tgz`},
 	{"php", `for i in $(seq 400); do echo "<?php function f$i() { return $i; }" > f$i.php; echo "require 'f$i.php';" >> all; done
 		(echo "<?php"; cat all) > app.php`, `for i in 1 2 3 4 5; do php app.php; done`},
 	{"initdb", `true`, `rm -rf db && install -d -o postgres db && cd db &&

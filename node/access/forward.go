@@ -59,6 +59,9 @@ func forwardedFrom(r *http.Request) forwarded { return r.Context().Value(forward
 func (f *Forwarder) Serve(w http.ResponseWriter, r *http.Request, below string) {
 	out := r.Clone(context.WithValue(r.Context(), forwardedKey{}, forwarded{r, below + r.URL.EscapedPath()}))
 	out.URL.Path, out.URL.RawPath = PathPassed+"/", ""
+	if r.ContentLength < 0 {
+		out.Body = io.NopCloser(r.Body) // the proxy's Close would wait for the user's next input, and hold back a failure until then
+	}
 	select {
 	case f.slots <- struct{}{}:
 		defer func() { <-f.slots }()
@@ -83,7 +86,7 @@ func (a anyMaster) RoundTrip(r *http.Request) (*http.Response, error) {
 		trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { sent = true }}
 		out := r.Clone(httptrace.WithClientTrace(r.Context(), trace))
 		out.URL.Scheme, out.URL.Host = "https", addr
-		switch { // the proxy closes the body, not the attempt
+		switch { // an attempt must not close the body
 		case r.ContentLength < 0:
 			out.Body = shell.Interruptible(r.Body)
 		case r.Body != nil && r.Body != http.NoBody:

@@ -11,8 +11,7 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"appliance/raft/model"
 	"appliance/raft/sleep"
@@ -520,7 +519,7 @@ func (w *worker) setIf(change func(*model.TaskStatus) bool) error {
 	if !change(&st) {
 		return nil
 	}
-	st.Seq, st.At, st.UUID = st.Seq+1, w.a.cfg.Now(), uuid.NewString()
+	st.Seq, st.At, st.UUID = st.Seq+1, w.a.cfg.Now(), uuid.New().String()
 	st.Container = containerID(w.task.ID)
 	if st.State != w.status.State || st.State.Terminal() {
 		w.log.Info("task", "state", st.State, "why", st.Message)

@@ -42,7 +42,8 @@ func ExplainType(within string, err error) error {
 		return err
 	}
 	names := slices.DeleteFunc(strings.Split(within+"."+e.Field, "."), func(name string) bool {
-		return name == "" || name == "AppSpec" // embedded by ParseSpec
+		position := strings.Trim(name, "0123456789") == "" // in a list, or no name at all
+		return position || name == "AppSpec"               // embedded by ParseSpec
 	})
 	field := cmp.Or(strings.Join(names, "."), "it")
 	found := cmp.Or(map[string]string{"string": "a text", "number": "a number", "bool": "true or false", "array": "a list", "object": "a mapping"}[e.Value], "the "+e.Value)

@@ -9,8 +9,11 @@
 package needs
 
 import (
+	"cmp"
+	"fmt"
 	"os"
 	"os/exec"
+	"strings"
 	"syscall"
 	"testing"
 )
@@ -39,6 +42,22 @@ func Tool(t testing.TB, name, pkg string) string {
 	path, err := exec.LookPath(name)
 	if err != nil {
 		Missing(t, "%s is missing: make test-deps installs it (%s)", name, pkg)
+	}
+	return path
+}
+
+// nodeMajor is the oldest release of Node.js that tests use.
+const nodeMajor = 26
+
+// Node requires Node.js and returns the path of its program, without links. Debian's is too old, so "make test-deps" does
+// not install it.
+func Node(t testing.TB) string {
+	t.Helper()
+	out, err := exec.CommandContext(t.Context(), "node", "-p", "process.version + ' ' + process.execPath").Output()
+	version, path, _ := strings.Cut(strings.TrimSpace(string(out)), " ")
+	var major int
+	if _, bad := fmt.Sscanf(version, "v%d.", &major); err != nil || bad != nil || major < nodeMajor {
+		Missing(t, "needs Node.js %d or later in PATH; found: %s", nodeMajor, cmp.Or(version, "none"))
 	}
 	return path
 }

@@ -12,7 +12,7 @@ import (
 const (
 	// lingerTime is how long a thread sleeps in poll(2) for the next message.
 	lingerTime = 2 * time.Millisecond
-	// yieldEvery is half of the time slice of a goroutine. After that, Go 1.26 wakes other threads during its system calls.
+	// yieldEvery is half of the time slice of a goroutine. After that, Go 1.27 wakes other threads during its system calls.
 	yieldEvery = 5 * time.Millisecond
 )
 
@@ -35,7 +35,7 @@ func linger(fd uintptr) bool {
 // Close that much later.
 //
 // Each time that all goroutines have waited, the next blocking system call makes Go's scheduler look at its threads every
-// 20 µs (sysmon in Go 1.26). That takes a sixth of the time of a small write to two disks.
+// 20 µs (sysmon in Go 1.27). That takes a sixth of the time of a small write to two disks.
 func Linger(c net.Conn) *Conn { return adopt(NewConn(c), &lingerer{}) }
 
 // lingerer is the state of a socket from Linger, whose readers take turns.

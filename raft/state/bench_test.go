@@ -3,6 +3,7 @@ package state_test
 import (
 	"bytes"
 	"io"
+	"slices"
 	"testing"
 
 	"appliance/raft/state"
@@ -55,5 +56,17 @@ func BenchmarkView(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		tx.View(1 << 20)
+	}
+}
+
+// BenchmarkCommit changes one task, which copies a path in each index of the table.
+func BenchmarkCommit(b *testing.B) {
+	store := statetest.Full(2, manyTasks)
+	tasks := slices.Collect(state.Tasks.All(store.Snapshot()))
+	b.ReportAllocs()
+	for i := 0; b.Loop(); i++ {
+		task, index, tx := *tasks[i*7919%len(tasks)], store.Index()+1, store.Begin()
+		state.Tasks.Put(tx, index, &task)
+		tx.Commit(index)
 	}
 }

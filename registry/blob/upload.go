@@ -14,8 +14,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"appliance/registry/ref"
 )
@@ -61,7 +60,7 @@ func (s *Store) start(durable bool) (*Upload, error) {
 	if err := s.CheckSpace(0); err != nil {
 		return nil, err
 	}
-	u := &Upload{ID: uuid.NewString(), store: s, durable: durable, hash: sha256.New()}
+	u := &Upload{ID: uuid.New().String(), store: s, durable: durable, hash: sha256.New()}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.uploads) >= maxUploads {
@@ -79,7 +78,7 @@ func (s *Store) start(durable bool) (*Upload, error) {
 
 // Resume returns the upload with this ID, also one of a previous process.
 func (s *Store) Resume(id string) (*Upload, error) {
-	if uuid.Validate(id) != nil {
+	if _, err := uuid.Parse(id); err != nil {
 		return nil, ErrUploadUnknown
 	}
 	found, err, _ := s.check.Do(id, func() (any, error) { return s.resume(id) })

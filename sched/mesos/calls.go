@@ -5,8 +5,7 @@ import (
 	"context"
 	"net/http"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"appliance/raft/command"
 	"appliance/raft/model"

@@ -7,8 +7,7 @@ import (
 	"net/http"
 	"strconv"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"appliance/raft/command"
 	"appliance/raft/model"
@@ -116,7 +115,7 @@ func (s *Server) subscribe(w http.ResponseWriter, r *http.Request, call *wire.Ca
 		info.ID = &wire.ID{Value: s.NewID()}
 	}
 	id := info.ID.Value
-	st := &stream{id: uuid.NewString(), codec: c, events: make(chan []byte, maxQueued), closed: make(chan struct{})}
+	st := &stream{id: uuid.New().String(), codec: c, events: make(chan []byte, maxQueued), closed: make(chan struct{})}
 	if err := s.arrive(r.Context(), call.Subscribe, id, st); model.CodeOf(err) == model.CodeConflict {
 		st.send(errorEvent(err.Error()))
 		st.close()

@@ -73,7 +73,7 @@ type Runtime interface {
 type Info struct {
 	Name       string // driver
 	Version    string // engine version
-	OCIRuntime string // "runc 1.5.2 (embedded)"; empty when the engine hides it
+	OCIRuntime string // "runc 1.6.1 (embedded)"; empty when the engine hides it
 	Cgroup     string // "v1" or "v2"
 	Storage    string // snapshotter or storage driver
 	Features   Features

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 
 	"appliance/vagrant"
 	"appliance/vagrant/lab"

@@ -1,5 +1,5 @@
 module github.com/santhosh-tekuri/jsonschema/v6
 
-go 1.26
+go 1.27
 
 require golang.org/x/text v0.43.0

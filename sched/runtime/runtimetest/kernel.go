@@ -36,12 +36,12 @@ func testMemoryLimit(t *testing.T, s *suite) {
 // Runtimes such as Node.js size their heaps by the limits that they find in the container.
 func testOwnLimits(t *testing.T, s *suite) {
 	s.needs(t, s.info.Features.MemoryLimit, "memory limit")
-	node := needs.Tool(t, "node", "nodejs")
+	node := needs.Node(t)
 	spec := s.spec(t, "-p", "process.constrainedMemory()")
 	spec.Entrypoint, spec.Resources.MemoryBytes = []string{node}, 256<<20
-	for _, dir := range []string{"/usr", "/lib", "/lib64"} {
-		if _, err := os.Stat(dir); err == nil {
-			spec.Mounts = append(spec.Mounts, runtime.Mount{Source: dir, Destination: dir, ReadOnly: true})
+	for _, path := range []string{"/usr", "/lib", "/lib64", node} {
+		if _, err := os.Stat(path); err == nil {
+			spec.Mounts = append(spec.Mounts, runtime.Mount{Source: path, Destination: path, ReadOnly: true})
 		}
 	}
 	if exit, out, errw := s.run(t, spec); out != "268435456\n" {

@@ -36,7 +36,7 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	tags := []string{"netgo", "osusergo"}
+	tags := []string{"netgo", "osusergo", "urfave_cli_no_template", "godbus_no_tcp"} // as runc's Makefile has them
 	if ensureC() {
 		tags = append(tags, "seccomp")
 	} else {
