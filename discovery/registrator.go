@@ -25,9 +25,7 @@ type settings struct {
 // all others.
 func settingsFor(env, labels map[string]string, port model.Port, number int) settings {
 	merged := map[string]string{}
-	for k, v := range env {
-		merged[k] = v
-	}
+	maps.Copy(merged, env)
 	maps.Copy(merged, labels)
 	s := settings{values: map[string]string{}, own: map[string]bool{}}
 	special := map[string]string{}

@@ -197,8 +197,7 @@ func (s *sender) copy(w io.Writer) error {
 		case err != nil && s.stopped.Load():
 			return errStopped
 		case err != nil:
-			var tooLarge *http.MaxBytesError
-			if errors.As(err, &tooLarge) {
+			if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 				return err
 			}
 			return fmt.Errorf("%w: %w", errClientBody, err)

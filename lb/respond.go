@@ -2,6 +2,7 @@ package lb
 
 import (
 	"io"
+	"maps"
 	"net/http"
 	"strings"
 	"time"
@@ -50,9 +51,7 @@ func (x *exchange) head(resp *http.Response) {
 	x.out.status, x.wrote = resp.StatusCode, true
 	stripHops(resp.Header)
 	h := x.w.Header()
-	for k, v := range resp.Header {
-		h[k] = v
-	}
+	maps.Copy(h, resp.Header)
 	if h["Content-Type"] == nil {
 		h["Content-Type"] = nil // prevents net/http from guessing one
 	}

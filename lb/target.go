@@ -1,6 +1,7 @@
 package lb
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -172,10 +173,5 @@ func (p *pool) leastEjected(tried []*target) *target {
 }
 
 func contains(ts []*target, t *target) bool {
-	for _, x := range ts {
-		if x == t {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(ts, t)
 }

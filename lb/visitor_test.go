@@ -34,7 +34,7 @@ func TestAppsSeeTheVisitorBehindTrustedProxies(t *testing.T) {
 		{"an address that is none", "127.0.0.0/8", "unknown", "", "127.0.0.1 http"},
 	} {
 		var nets []netip.Prefix
-		for _, n := range strings.Fields(c.trusted) {
+		for n := range strings.FieldsSeq(c.trusted) {
 			nets = append(nets, netip.MustParsePrefix(n))
 		}
 		in.Trust(nets)

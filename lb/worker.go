@@ -184,8 +184,7 @@ func (w *worker) connect(t *target, once bool) (*backendConn, error) {
 		home = &idleConns{}
 		w.idle[t] = home
 	}
-	for n := len(home.list) - 1; n >= 0; n-- {
-		b := home.list[n]
+	for n, b := range slices.Backward(home.list) {
 		if once && w.Now().Sub(b.since) > freshLimit {
 			break
 		}

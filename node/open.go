@@ -117,7 +117,7 @@ func (n *Node) openCore(ctx context.Context) (err error) {
 	n.part("log", n.core.Run)
 	n.ready = readiness.New(readiness.Config{Core: n.core, Store: n.store, Members: n.members, Master: n.voter != nil, Led: led,
 		Report: n.watchdogs.Down, Log: n.log})
-	compact := core.Compact{Proposer: core.Proposer{Core: n.core}, Store: n.store}
+	compact := core.Compact{Core: n.core, Store: n.store}
 	n.proposer = access.Auditor{Next: core.LevelGate{Next: compact, Store: n.store}, Node: n.cfg.ID}
 	return n.openTrust()
 }
@@ -457,8 +457,8 @@ func (n *Node) openAPI(context.Context) error {
 		n.api.Certificates = n.orders
 	}
 	if n.voter != nil {
-		backups := &backup.Service{Config: backup.Config{Node: n.cfg.ID, Store: n.store, Proposer: n.proposer, Sync: n.core.Linearize, Term: n.term, Version: n.version,
-			Keys: n.trust.Secrets, Images: n.blobs, Received: n.blobs.Store, GivenUp: images.GivenUp(n.blobs.Lost), Volumes: n.volumes, Exec: n.shell.Command, Log: n.log}}
+		backups := &backup.Service{Node: n.cfg.ID, Store: n.store, Proposer: n.proposer, Sync: n.core.Linearize, Term: n.term, Version: n.version,
+			Keys: n.trust.Secrets, Images: n.blobs, Received: n.blobs.Store, GivenUp: images.GivenUp(n.blobs.Lost), Volumes: n.volumes, Exec: n.shell.Command, Log: n.log}
 		n.api.Backups = backups
 		n.voter.OnLeadership(backups.Lead)
 	} else {

@@ -24,7 +24,6 @@ import (
 	"appliance/raft/model"
 	"appliance/raft/pki"
 	"appliance/raft/state"
-	"appliance/raft/storage"
 	"appliance/raft/wire"
 	"appliance/raft/wire/wiretest"
 )
@@ -65,7 +64,7 @@ func (p *peerNode) start(t *testing.T, masters func() []string) {
 			t.Fatal(err)
 		}
 		srv, mux := wire.NewServer(p.keys, quiet()), http.NewServeMux()
-		p.node, err = raft.Open(raft.Config{ID: p.id, Addr: p.addr, Files: storage.Files{Dir: p.dir}, Replica: replica, Listener: srv.Listener(wire.Raft),
+		p.node, err = raft.Open(raft.Config{ID: p.id, Addr: p.addr, Dir: p.dir, Replica: replica, Listener: srv.Listener(wire.Raft),
 			Dial:   func(ctx context.Context, addr string) (net.Conn, error) { return dialer.Dial(ctx, addr, wire.Raft) },
 			Client: dialer.Client(), Log: quiet(), SnapshotEntries: 20,
 			Authorize: func(peer wire.Peer, payload []byte) error { return core.Authorize(p.store.Snapshot(), peer, payload) }})
@@ -103,7 +102,7 @@ func (p *peerNode) server() (*Node, *api.Server) {
 	n := &Node{cfg: config.Config{ID: p.id}, core: p.core, store: p.store, checkup: new(checkup.Service), access: access.Control{Store: p.store, Sync: p.core.Linearize}}
 	n.voter, _ = p.core.(*core.Voter)
 	n.members = membership.New(n.cfg, n.store, quiet())
-	n.trust = &trust.Keeper{Config: trust.Config{Keys: p.keys, Store: p.store}}
+	n.trust = &trust.Keeper{Keys: p.keys, Store: p.store}
 	n.ready = readiness.New(readiness.Config{Core: n.core, Store: n.store, Members: n.members, Master: n.voter != nil, Led: p.led, Log: quiet()})
 	n.ready.Open()
 	s := &api.Server{Store: p.store, Proposer: &api.Admission{Next: access.Auditor{Next: core.Proposer{Core: p.core}, Node: p.id}}, Cluster: n.apiCluster(),

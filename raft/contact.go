@@ -104,8 +104,7 @@ func (c *contact) observe(now, last time.Time, term uint64, leads bool) {
 
 // forget removes the gaps that count no longer. It is called under the lock.
 func (c *contact) forget(now time.Time) {
-	for i := len(c.gaps) - 1; i >= 0; i-- {
-		g := c.gaps[i]
+	for i, g := range slices.Backward(c.gaps) {
 		if age := now.Sub(g.end); age > gapMemory || age > overlapMemory && slices.ContainsFunc(c.gaps[:i], g.repeats) {
 			c.gaps = slices.Delete(c.gaps, i, i+1)
 		}

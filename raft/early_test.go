@@ -185,8 +185,7 @@ func TestEarlyAppendsAreAnsweredOnce(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			time.Sleep(time.Second)
-			synctest.Wait()
+			synctest.Sleep(time.Second)
 			if want := r.written.Load(); !slices.Equal(answers, r.asked) || f.last.Load() != want || f.sent != int(want) {
 				t.Errorf("seed %d: %d responses to %d appends, or in another order; %d of %d entries arrived, %d were sent", seed, len(answers), len(r.asked), f.last.Load(), want, f.sent)
 			}

@@ -5,15 +5,13 @@ import (
 	"log/slog"
 	"strings"
 
-	"appliance/raft/storage"
-
 	hraft "github.com/hashicorp/raft"
 )
 
 // Fingerprint opens the files of a master as Open does and returns their content: term, vote, last index, entries after
 // an index. sm gets the newest snapshot and the entries after it.
 func Fingerprint(dir string, sm StateMachine, after uint64) (string, error) {
-	d, err := openDisk(Config{Files: storage.Files{Dir: dir}}, newHCLog(slog.New(slog.DiscardHandler)))
+	d, err := openDisk(Config{Dir: dir}, newHCLog(slog.New(slog.DiscardHandler)))
 	if err != nil {
 		return "", err
 	}

@@ -81,7 +81,7 @@ func TestInspectIgnoresALogThatASnapshotHasReplaced(t *testing.T) {
 	f.append(0, 0, 0, lines(1, 20, 2))
 	f.install(10)
 	f.node.Close()
-	c := Config{Files: storage.Files{Dir: f.dir}, Replica: NewReplica(&tally{}), Log: f.node.log}
+	c := Config{Dir: f.dir, Replica: NewReplica(&tally{}), Log: f.node.log}
 	if at, err := Inspect(c); err != nil || at.Last != 10 || at.LastTerm != 5 || c.Replica.Applied() != 10 {
 		t.Errorf("the position is %+v, with %d entries applied: %v", at, c.Replica.Applied(), err)
 	}

@@ -81,8 +81,7 @@ func TestCommitIsAnnounced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net, p := record(t)
 		p.commit(3) // before anything was sent
-		time.Sleep(time.Second)
-		synctest.Wait()
+		synctest.Sleep(time.Second)
 		if len(net.sent) != 0 {
 			t.Fatalf("sent %+v without a position to start from", net.sent[0])
 		}
@@ -95,8 +94,7 @@ func TestCommitIsAnnounced(t *testing.T) {
 		}
 		for _, index := range []uint64{8, 8, 12} { // the last one is beyond what this follower has
 			p.commit(index)
-			time.Sleep(2 * joinTime)
-			synctest.Wait()
+			synctest.Sleep(2 * joinTime)
 		}
 		var commits []uint64
 		for _, req := range net.sent[1:] {

@@ -28,8 +28,7 @@ func newBatches(takes time.Duration) *batches {
 
 func (b *batches) check(t *testing.T, of [][]int, began ...time.Duration) {
 	t.Helper()
-	time.Sleep(time.Second)
-	synctest.Wait()
+	synctest.Sleep(time.Second)
 	if !slices.EqualFunc(b.of, of, slices.Equal) || !slices.Equal(b.began, began) {
 		t.Errorf("batches %v began at %v, want %v at %v", b.of, b.began, of, began)
 	}
@@ -118,8 +117,7 @@ func TestRemoveWaitingItem(t *testing.T) {
 		b.add(6)
 		b.add(7)
 		b.remove(7) // the last that waited
-		time.Sleep(time.Second)
-		synctest.Wait()
+		synctest.Sleep(time.Second)
 		if len(b.of) != 3 || b.open != 0 {
 			t.Errorf("batches %v, %d open", b.of, b.open)
 		}

@@ -52,7 +52,7 @@ func (f *follower) start(changes ...func(*Config)) {
 func (f *follower) config(changes ...func(*Config)) Config {
 	ln := listenLocally(f.t)
 	f.sm, f.addr = &tally{}, hraft.ServerAddress(ln.Addr().String())
-	c := Config{ID: "f", Addr: string(f.addr), Files: storage.Files{Dir: f.dir}, Replica: NewReplica(f.sm), Listener: ln, Dial: dialTCP,
+	c := Config{ID: "f", Addr: string(f.addr), Dir: f.dir, Replica: NewReplica(f.sm), Listener: ln, Dial: dialTCP,
 		Client: http.DefaultClient, Log: slog.New(slog.DiscardHandler)}
 	for _, change := range changes {
 		change(&c)

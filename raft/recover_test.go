@@ -10,11 +10,10 @@ import (
 
 	"appliance/raft"
 	"appliance/raft/rafttest"
-	"appliance/raft/storage"
 )
 
 func config(m *rafttest.Member, sm raft.StateMachine) raft.Config {
-	return raft.Config{ID: m.ID, Addr: m.Addr, Files: storage.Files{Dir: m.Dir, Aside: m.Dir + "-aside"}, Replica: raft.NewReplica(sm), Log: rafttest.Logger()}
+	return raft.Config{ID: m.ID, Addr: m.Addr, Dir: m.Dir, Aside: m.Dir + "-aside", Replica: raft.NewReplica(sm), Log: rafttest.Logger()}
 }
 
 // unreadable is a state machine that cannot restore snapshots.

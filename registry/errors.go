@@ -50,8 +50,7 @@ var errorTable = []struct {
 }
 
 func toAPIError(err error) apiError {
-	var e apiError
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[apiError](err); ok {
 		return e
 	}
 	for _, a := range errorTable {

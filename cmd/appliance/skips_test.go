@@ -94,7 +94,7 @@ func TestCIRunsExcludedTests(t *testing.T) {
 	if left == nil || calls == nil {
 		t.Fatalf("the test target does not have the expected form: %s", rules["test"])
 	}
-	for _, name := range strings.Split(left[1], "|") {
+	for name := range strings.SplitSeq(left[1], "|") {
 		if !slices.ContainsFunc(strings.Fields(calls[1]), func(target string) bool {
 			run := regexp.MustCompile(`-run '\^\((.*?)\)\$\$'`).FindStringSubmatch(rules[target])
 			return run != nil && slices.Contains(strings.Split(run[1], "|"), name)
@@ -118,7 +118,7 @@ func TestCIRunsExcludedTests(t *testing.T) {
 	}
 	var installed []string
 	for _, list := range regexp.MustCompile(`(?m)^TEST_(?:DEPS|TOOLS)\s*:=(.*)$`).FindAllStringSubmatch(string(raw), -1) {
-		for _, p := range strings.Fields(list[1]) {
+		for p := range strings.FieldsSeq(list[1]) {
 			module, _, _ := strings.Cut(p, "@")
 			installed = append(installed, path.Base(module))
 		}

@@ -19,7 +19,7 @@ import (
 
 func (a *app) tokenCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "token", Short: "Create, list and revoke join tokens and API tokens"}
-	cmd.AddCommand(a.tokenCreateCmd(), a.tokenRotateCmd(), get(a, "list", "List the tokens, without their secrets", at("/tokens"), func(p *ui.Printer, list []api.TokenView) {
+	cmd.AddCommand(a.tokenCreateCmd(), a.tokenRotateCmd(), a.get("list", "List the tokens, without their secrets", at("/tokens"), func(p *ui.Printer, list []api.TokenView) {
 		p.Row("ID", "KIND", "NAME", "CREATED", "EXPIRES", "LAST USED BY")
 		for _, t := range list {
 			expires := "never"
@@ -168,7 +168,7 @@ func (a *app) envCmd() *cobra.Command {
 			})
 		},
 	}
-	cmd.AddCommand(create, remove, get(a, "list", "List the environments", at("/environments"), func(p *ui.Printer, list []model.Environment) {
+	cmd.AddCommand(create, remove, a.get("list", "List the environments", at("/environments"), func(p *ui.Printer, list []model.Environment) {
 		p.Row("ENVIRONMENT", "NODES WITH", "NEEDS RECEIPT", "CONFINED")
 		yes := map[bool]string{true: "yes", false: "no"}
 		for _, e := range list {

@@ -26,7 +26,7 @@ keep more of them as JSON lines in the directory "audit" of their data directory
 
 func (a *app) auditListCmd() *cobra.Command {
 	var limit int
-	cmd := get(a, "list", "List the newest changes", func() string { return fmt.Sprintf("/audit?limit=%d", limit) }, func(p *ui.Printer, l api.AuditLog) {
+	cmd := a.get("list", "List the newest changes", func() string { return fmt.Sprintf("/audit?limit=%d", limit) }, func(p *ui.Printer, l api.AuditLog) {
 		p.Row("SEQ", "TIME", "WHO", "FROM", "CHANGE", "SUBJECT", "INDEX")
 		for _, r := range l.Records {
 			p.Row(r.Seq, r.At.Local().Format(time.DateTime), r.Actor.Who, r.Actor.From, r.What, ui.Or(r.Subject), r.Index)

@@ -12,7 +12,7 @@ import (
 )
 
 func (a *app) autopilotCmd() *cobra.Command {
-	show := get(a, "show", "Show the voters, the standbys and the settings", at("/autopilot"), printAutopilot)
+	show := a.get("show", "Show the voters, the standbys and the settings", at("/autopilot"), printAutopilot)
 	show.Example = "  appliance autopilot show"
 	cmd := &cobra.Command{Use: "autopilot", Short: "Show or set how many masters vote",
 		Long: `Show or set how many masters vote.

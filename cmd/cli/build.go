@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -249,9 +250,7 @@ func imageSpec(f *appFile, dir string, base baseImage) (build.Spec, error) {
 		spec.Config.Env = append(spec.Config.Env, k+"="+v)
 	}
 	slices.Sort(spec.Config.Env)
-	for k, v := range b.Labels {
-		spec.Config.Labels[k] = v
-	}
+	maps.Copy(spec.Config.Labels, b.Labels)
 	if f.App != nil { // services of a Compose file have none
 		spec.Config.Labels[api.SpecLabel] = string(f.App)
 	}

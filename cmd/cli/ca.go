@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) caCmd() *cobra.Command {
-	cmd := get(a, "ca", "Show and rotate the certificate authority of the cluster", at("/trust"), func(p *ui.Printer, t api.Trust) { printRings(p, t, model.RingCA) })
+	cmd := a.get("ca", "Show and rotate the certificate authority of the cluster", at("/trust"), func(p *ui.Printer, t api.Trust) { printRings(p, t, model.RingCA) })
 	cmd.Long = `Show and rotate the certificate authority (CA) by which nodes authenticate each
 other. Node certificates are valid for 24 hours and renewed automatically; the CA
 is valid for 20 years. Rotate it if its key may have leaked, or by policy.`
@@ -34,7 +34,7 @@ with appliance token create --name NAME.`), a.abortCmd(model.RingCA))
 }
 
 func (a *app) caCertCmd() *cobra.Command {
-	cmd := get(a, "cert", "Print the certificates that clients of the registry and the API must trust", at("/trust"), func(p *ui.Printer, t api.Trust) {
+	cmd := a.get("cert", "Print the certificates that clients of the registry and the API must trust", at("/trust"), func(p *ui.Printer, t api.Trust) {
 		for _, ring := range t.Rings {
 			for _, key := range ring.Keys {
 				if key.Cert != "" {
@@ -48,7 +48,7 @@ func (a *app) caCertCmd() *cobra.Command {
 }
 
 func (a *app) gossipCmd() *cobra.Command {
-	cmd := get(a, "gossip", "Show and rotate the keys that gossip is encrypted with", at("/trust"), func(p *ui.Printer, t api.Trust) { printRings(p, t, model.RingGossip) })
+	cmd := a.get("gossip", "Show and rotate the keys that gossip is encrypted with", at("/trust"), func(p *ui.Printer, t api.Trust) { printRings(p, t, model.RingGossip) })
 	cmd.Example = "  appliance gossip\n  appliance gossip rotate"
 	cmd.AddCommand(a.rotateCmd(model.RingGossip, "rotate", `Replace the gossip key without downtime: the new key is installed everywhere,
 then used, then the old one is removed. A node that is down meanwhile fetches the

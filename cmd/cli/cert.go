@@ -33,7 +33,7 @@ cluster's own CA. Browsers accept it when that is installed: appliance ca cert`}
 }
 
 func (a *app) certListCmd() *cobra.Command {
-	cmd := get(a, "list", "List the certificates, and why an order fails", at("/certificates"), printCertificates)
+	cmd := a.get("list", "List the certificates, and why an order fails", at("/certificates"), printCertificates)
 	cmd.Aliases = []string{"ls"}
 	return cmd
 }
@@ -188,7 +188,7 @@ func (a *app) issuerCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "issuer", Short: "Choose the CAs for public host names",
 		Long: `Choose the CAs for public host names. They are asked in this order, until one signs.
 A new cluster uses Let's Encrypt. Without an issuer nothing is ordered.`}
-	list := get(a, "list", "List the CAs in the order in which they are asked", at("/issuers"), func(p *ui.Printer, list []model.Issuer) {
+	list := a.get("list", "List the CAs in the order in which they are asked", at("/issuers"), func(p *ui.Printer, list []model.Issuer) {
 		p.Row("ISSUER", "DIRECTORY", "EMAIL", "CHALLENGE")
 		for _, i := range list {
 			p.Row(i.Name, i.Directory, ui.Or(i.Email), cmp.Or(i.DNSHook, "port 80 or 443"))

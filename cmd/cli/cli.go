@@ -143,8 +143,7 @@ func (a *app) exit(err error) int {
 		return exitDone
 	}
 	code := exitFailed
-	var ee *exitError
-	if errors.As(err, &ee) { // the verb has decided
+	if ee, ok := errors.AsType[*exitError](err); ok { // the verb has decided
 		code = ee.code
 	} else if model.CodeOf(err) == model.CodeUnplaceable {
 		code = exitUnplaceable

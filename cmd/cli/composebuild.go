@@ -98,8 +98,7 @@ func dockerless(s *compose.Service, base baseImage) (build.Spec, error) {
 }
 
 func onlyDocker(s *compose.Service, name ref.Reference, why error) error {
-	var e *model.Error
-	if errors.As(why, &e) {
+	if e, ok := errors.AsType[*model.Error](why); ok {
 		why = errors.New(e.Why)
 	}
 	return model.Errorf(model.CodeInvalid, "only Docker can build the image of %s", s.Name).Because("%v", why).

@@ -72,7 +72,7 @@ func TestVerbsFollowConventions(t *testing.T) {
 		if s := cmd.Short; s == "" || strings.HasSuffix(s, ".") || s[:1] != strings.ToUpper(s[:1]) {
 			t.Errorf("%s: its short text %q is not a phrase that begins with a capital", path, s)
 		}
-		for _, line := range strings.Split(cmd.Example, "\n") {
+		for line := range strings.SplitSeq(cmd.Example, "\n") {
 			if line != "" && !strings.HasPrefix(line, "  ") {
 				t.Errorf("%s: example %q is not indented", path, line)
 			}

@@ -21,7 +21,7 @@ import (
 )
 
 // get makes a verb that reads path from the API and shows the response.
-func get[T any](a *app, use, short string, path func() string, show func(p *ui.Printer, v T)) *cobra.Command {
+func (a *app) get[T any](use, short string, path func() string, show func(p *ui.Printer, v T)) *cobra.Command {
 	return &cobra.Command{Use: use, Short: short, Args: noArgs, RunE: func(cmd *cobra.Command, _ []string) error {
 		c, err := a.client()
 		if err != nil {
@@ -38,7 +38,7 @@ func get[T any](a *app, use, short string, path func() string, show func(p *ui.P
 func at(path string) func() string { return func() string { return path } }
 
 func (a *app) statusCmd() *cobra.Command {
-	return get(a, "status", "Show a summary of the cluster", at("/status"), func(p *ui.Printer, st api.Status) {
+	return a.get("status", "Show a summary of the cluster", at("/status"), func(p *ui.Printer, st api.Status) {
 		if st.Cluster == "" {
 			p.Line("this master waits for a majority of the masters; it does not have the cluster's state yet")
 			printFindings(p, st)
@@ -61,7 +61,7 @@ func (a *app) statusCmd() *cobra.Command {
 }
 
 func (a *app) nodesCmd() *cobra.Command {
-	cmd := get(a, "nodes", "List the nodes", at("/nodes"), printNodes)
+	cmd := a.get("nodes", "List the nodes", at("/nodes"), printNodes)
 	cmd.AddCommand(a.nodesSetCmd(), a.nodesRemoveCmd())
 	return cmd
 }
@@ -109,7 +109,7 @@ func attributes(m map[string]string) string {
 
 func (a *app) appsCmd() *cobra.Command {
 	var env string
-	list := get(a, "apps", "", at("/apps"), printApps)
+	list := a.get("apps", "", at("/apps"), printApps)
 	cmd := &cobra.Command{Use: "apps [APP]", Short: "List the apps, or the releases and variables of one", Args: cobra.MaximumNArgs(1),
 		Long: `List the apps, or the releases of one app and its current environment variables.
 
@@ -200,7 +200,7 @@ func appState(v api.AppView) string {
 func (a *app) psCmd() *cobra.Command {
 	var app, env, node string
 	var all bool
-	cmd := get(a, "ps", "List the instances", func() string {
+	cmd := a.get("ps", "List the instances", func() string {
 		q := url.Values{}
 		for k, v := range map[string]string{"env": env, "node": node} {
 			if v != "" {
@@ -247,7 +247,7 @@ func taskState(t api.TaskView) string {
 }
 
 func (a *app) servicesCmd() *cobra.Command {
-	return get(a, "services", "List the service catalog", at("/services"), func(p *ui.Printer, list []discovery.Endpoint) {
+	return a.get("services", "List the service catalog", at("/services"), func(p *ui.Printer, list []discovery.Endpoint) {
 		p.Row("SERVICE", "ADDRESS", "NODE", "STATUS", "TAGS")
 		for _, e := range list {
 			status := string(e.Status)
@@ -260,7 +260,7 @@ func (a *app) servicesCmd() *cobra.Command {
 }
 
 func (a *app) routesCmd() *cobra.Command {
-	return get(a, "routes", "List the host names that the proxies serve", at("/routes"), func(p *ui.Printer, list []api.RouteView) {
+	return a.get("routes", "List the host names that the proxies serve", at("/routes"), func(p *ui.Printer, list []api.RouteView) {
 		p.Row("HOST", "PATH", "APP", "BACKENDS")
 		for _, r := range list {
 			backends := ui.Or(strings.Join(r.Backends, " "))
@@ -276,7 +276,7 @@ func (a *app) routesCmd() *cobra.Command {
 }
 
 func (a *app) imagesCmd() *cobra.Command {
-	return get(a, "images", "List the images of the registry", at("/images"), func(p *ui.Printer, list []api.ImageView) {
+	return a.get("images", "List the images of the registry", at("/images"), func(p *ui.Printer, list []api.ImageView) {
 		p.Row("IMAGE", "TAG", "DIGEST", "PUSHED", "USED BY")
 		for _, i := range list {
 			p.Row(i.Repo, i.Tag, ui.Short(i.Digest), ui.Since(i.PushedAt), ui.Or(strings.Join(i.Apps, ",")))
@@ -285,7 +285,7 @@ func (a *app) imagesCmd() *cobra.Command {
 }
 
 func (a *app) volumesCmd() *cobra.Command {
-	cmd := get(a, "volumes", "List the volumes", at("/volumes"), func(p *ui.Printer, list []api.VolumeView) {
+	cmd := a.get("volumes", "List the volumes", at("/volumes"), func(p *ui.Printer, list []api.VolumeView) {
 		p.Row("VOLUME", "SERVED BY", "IN SYNC", "USED", "LIMIT", "STATE")
 		for _, v := range list {
 			used, limit := "-", "-"
@@ -309,7 +309,7 @@ func (a *app) volumesCmd() *cobra.Command {
 
 func (a *app) eventsCmd() *cobra.Command {
 	var limit int
-	cmd := get(a, "events", "Show the cluster's recent events", func() string { return fmt.Sprintf("/events?limit=%d", limit) },
+	cmd := a.get("events", "Show the cluster's recent events", func() string { return fmt.Sprintf("/events?limit=%d", limit) },
 		func(p *ui.Printer, list []model.Event) {
 			for _, e := range list {
 				p.Row(e.At.Local().Format(time.TimeOnly), e.Kind, e.Subject, e.Text)

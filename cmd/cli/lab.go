@@ -47,8 +47,7 @@ func (a *app) labVerb(v lab.Verb) *cobra.Command {
 		}
 		log := slog.New(slog.NewTextHandler(a.errOut, &slog.HandlerOptions{Level: slog.LevelWarn}))
 		res, err := v.Run(cmd.Context(), lab.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Log: log}, args)
-		var exit *lab.ExitError
-		if errors.As(err, &exit) {
+		if exit, ok := errors.AsType[*lab.ExitError](err); ok {
 			return &exitError{code: exit.ExitCode()}
 		}
 		if err != nil || res == nil {

@@ -12,7 +12,7 @@ import (
 )
 
 func (a *app) netCmd() *cobra.Command {
-	cmd := get(a, "net", "Show which nodes reach each other, and the round-trip times", at("/net"), printNet)
+	cmd := a.get("net", "Show which nodes reach each other, and the round-trip times", at("/net"), printNet)
 	cmd.Long = `Show which nodes reach each other, the round-trip times, and how far each node's
 clock differs from the others. Every second each node probes the masters and some
 other nodes, on the port that nodes use between them.

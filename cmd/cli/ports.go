@@ -11,7 +11,7 @@ import (
 )
 
 func (a *app) portsCmd() *cobra.Command {
-	show := get(a, "show", "Show which ports must be reachable from where", at("/ports"), printPorts)
+	show := a.get("show", "Show which ports must be reachable from where", at("/ports"), printPorts)
 	show.Example = "  appliance ports show"
 	cmd := &cobra.Command{Use: "ports", Short: "Show which ports must be reachable from where; open those of containers; trust proxies",
 		Long: `Show which ports must be reachable from where, to configure firewalls. Open the

@@ -17,7 +17,7 @@ import (
 
 func (a *app) registryCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "registry", Short: "Log the cluster in to other image registries"}
-	cmd.AddCommand(a.registryLoginCmd(), a.registryLogoutCmd(), get(a, "list", "List the registries with a login or own settings, never the passwords", at("/registries"), func(p *ui.Printer, list []api.RegistryView) {
+	cmd.AddCommand(a.registryLoginCmd(), a.registryLogoutCmd(), a.get("list", "List the registries with a login or own settings, never the passwords", at("/registries"), func(p *ui.Printer, list []api.RegistryView) {
 		p.Row("REGISTRY", "USER", "CONNECTION", "MIRRORS")
 		for _, r := range list {
 			connection := "TLS"

@@ -119,7 +119,7 @@ func trimLine(b []byte) []byte {
 }
 
 func (a *app) secretListCmd() *cobra.Command {
-	return get(a, "list", "List the secrets and who uses them, never their values", at("/secrets"), func(p *ui.Printer, list []api.SecretView) {
+	return a.get("list", "List the secrets and who uses them, never their values", at("/secrets"), func(p *ui.Printer, list []api.SecretView) {
 		p.Row("SECRET", "ENVIRONMENT", "VERSION", "CHANGED", "USED BY")
 		for _, s := range list {
 			env := s.Env

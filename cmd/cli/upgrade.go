@@ -17,7 +17,7 @@ import (
 )
 
 func (a *app) upgradeCmd() *cobra.Command {
-	cmd := get(a, "upgrade", "Show the version of every node, and what an upgrade still needs", at("/upgrade"), func(p *ui.Printer, st api.UpgradeStatus) {
+	cmd := a.get("upgrade", "Show the version of every node, and what an upgrade still needs", at("/upgrade"), func(p *ui.Printer, st api.UpgradeStatus) {
 		p.Row("NODE", "ROLE", "VERSION", "LEVEL", "STATUS")
 		for _, n := range st.Nodes {
 			status := n.Status

@@ -96,9 +96,9 @@ func numbers(typ reflect.Type, at []string) (out [][]string) {
 	case reflect.Pointer, reflect.Slice:
 		return numbers(typ.Elem(), at)
 	case reflect.Struct:
-		for i := range typ.NumField() {
-			name, _, _ := strings.Cut(typ.Field(i).Tag.Get("json"), ",")
-			out = append(out, numbers(typ.Field(i).Type, append(slices.Clone(at), name))...)
+		for field := range typ.Fields() {
+			name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+			out = append(out, numbers(field.Type, append(slices.Clone(at), name))...)
 		}
 	case reflect.Int, reflect.Int64, reflect.Uint64, reflect.Float64:
 		return [][]string{at}

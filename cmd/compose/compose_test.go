@@ -397,8 +397,7 @@ func TestNothingIsIgnoredInSilence(t *testing.T) {
 }
 
 func why(err error) string {
-	var e *model.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*model.Error](err); ok {
 		return e.What + ": " + e.Why
 	}
 	return fmt.Sprint(err)
@@ -511,7 +510,7 @@ func table() string {
 	var b strings.Builder
 	section := "-"
 	for _, f := range Fields {
-		if top := strings.SplitN(f.In, ".", 2)[0]; top != section {
+		if top, _, _ := strings.Cut(f.In, "."); top != section {
 			section = top
 			title := map[string]string{"": "Top level"}[top]
 			if title == "" {

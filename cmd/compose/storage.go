@@ -283,7 +283,7 @@ func (c *converter) export(s *types.ServiceConfig, volume string) (m model.Volum
 		return m, false
 	}
 	host, dir, _ := strings.Cut(options["device"], ":/")
-	for _, o := range strings.Split(options["o"], ",") {
+	for o := range strings.SplitSeq(options["o"], ",") {
 		addr, isAddr := strings.CutPrefix(o, "addr=")
 		switch {
 		case isAddr:

@@ -86,7 +86,7 @@ func shop(t *testing.T, c *cluster, condition string) *Project {
 	web.Spec.Secrets = map[string]string{"PASSWORD": "shop-password"}
 	p := &Project{Project: &compose.Project{Name: "shop", Services: []compose.Service{{Name: "db", App: "shop/db"}, web},
 		Secrets: []compose.Secret{{Name: "shop-password", Value: []byte("hunter2")}}},
-		Target: Target{API: c, Env: "test"}, Versions: map[string]uint64{}, Plans: map[string]*api.Planned{}}
+		API: c, Env: "test", Versions: map[string]uint64{}, Plans: map[string]*api.Planned{}}
 	p.setVersion("shop-password", 1)
 	if err := p.Prepare(t.Context()); err != nil {
 		t.Fatal(err)

@@ -55,8 +55,7 @@ func readBody(r *http.Request, limit int64) ([]byte, error) {
 		return raw, nil
 	}
 	raw, err := io.ReadAll(http.MaxBytesReader(nil, r.Body, limit))
-	var large *http.MaxBytesError
-	if errors.As(err, &large) {
+	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return nil, fail(http.StatusRequestEntityTooLarge, fmt.Sprintf("Request body(%d bytes) too large, max size: %d bytes.", max(r.ContentLength, limit+1), limit))
 	}
 	if err != nil {

@@ -370,7 +370,7 @@ func TestAgentCheckRegister(t *testing.T) {
 	ag := a.client.Agent()
 	up := httptest.NewServer(http.NotFoundHandler())
 	defer up.Close()
-	err := ag.CheckRegister(&api.AgentCheckRegistration{Name: "tcp", AgentServiceCheck: api.AgentServiceCheck{TCP: up.Listener.Addr().String(), Interval: "1s"}})
+	err := ag.CheckRegister(&api.AgentCheckRegistration{Name: "tcp", TCP: up.Listener.Addr().String(), Interval: "1s"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -115,8 +115,7 @@ var errNoLeader = &failure{http.StatusInternalServerError, "No cluster leader"}
 
 // toFailure converts an error to the response that Consul's clients expect.
 func toFailure(err error) *failure {
-	var f *failure
-	if errors.As(err, &f) {
+	if f, ok := errors.AsType[*failure](err); ok {
 		return f
 	}
 	code := http.StatusInternalServerError

@@ -3,6 +3,7 @@ package dns
 import (
 	"encoding/hex"
 	"net/netip"
+	"slices"
 	"strings"
 )
 
@@ -61,10 +62,8 @@ func parse(prefix string) lookup {
 }
 
 func parseForm(rest []string, form string) lookup {
-	for _, label := range rest {
-		if label == "" {
-			return lookup{}
-		}
+	if slices.Contains(rest, "") {
+		return lookup{}
 	}
 	if len(rest) == 0 {
 		return lookup{}

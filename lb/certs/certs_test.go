@@ -742,7 +742,7 @@ func TestAgentsFetchKeys(t *testing.T) {
 	w.Must(&command.SetNodeStatus{Node: "a3", Status: model.NodeLeft})
 	asks := func(node string) *Keeper {
 		master := httptest.NewTLSServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-			w.keeper.ServeKeys().ServeHTTP(rw, r.WithContext(wire.WithPeer(r.Context(), wire.Peer{Identity: pki.Identity{ID: node, Role: model.RoleAgent}})))
+			w.keeper.ServeKeys().ServeHTTP(rw, r.WithContext(wire.WithPeer(r.Context(), wire.Peer{ID: node, Role: model.RoleAgent})))
 		}))
 		t.Cleanup(master.Close)
 		return w.ingress(nil, func() []string { return []string{"127.0.0.1:1", master.Listener.Addr().String()} }, master.Client())

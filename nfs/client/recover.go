@@ -36,8 +36,7 @@ func (c *Client) recover(gen uint64) error {
 		if err != nil {
 			c.session = proto.SessionID{} // no request may use it before the state is reclaimed
 		}
-		var st proto.Status
-		if !errors.As(err, &st) {
+		if _, ok := errors.AsType[proto.Status](err); !ok {
 			return err
 		}
 		if err := c.sleep(Caller{}, delayMin); err != nil { // the server restarted again, or is busy

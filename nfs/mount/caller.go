@@ -35,7 +35,7 @@ func beingKilled(pid uint32) bool {
 		return os.IsNotExist(err)
 	}
 	const sigkill = 1 << (9 - 1)
-	for _, line := range strings.Split(string(b), "\n") {
+	for line := range strings.SplitSeq(string(b), "\n") {
 		rest, ok := strings.CutPrefix(line, "SigPnd:")
 		if !ok {
 			rest, ok = strings.CutPrefix(line, "ShdPnd:")

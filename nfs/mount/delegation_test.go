@@ -195,8 +195,7 @@ func (w *walker) step(t *testing.T) {
 }
 
 func errnoOf(err error) error {
-	var errno syscall.Errno
-	if errors.As(err, &errno) {
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		return errno
 	}
 	return err

@@ -185,7 +185,7 @@ func (d *device) answer(message []byte) {
 	b := pool.Get().(*[]byte)
 	defer pool.Put(b)
 	r := request{InHeader: head, in: message, out: (*b)[:0]}
-	reply := result[fuse.OutHeader](&r)
+	reply := r.result[fuse.OutHeader]()
 	st := d.execute(&r)
 	if head.Opcode == opForget || head.Opcode == opBatchForget || head.Opcode == opInterrupt && st == fuse.OK {
 		return
@@ -202,7 +202,7 @@ func (d *device) answer(message []byte) {
 // execute executes a request, which may be interrupted meanwhile.
 func (d *device) execute(r *request) (st fuse.Status) {
 	if r.Opcode == opInterrupt {
-		if d.interrupt(args[fuse.InterruptIn](r).Unique) {
+		if d.interrupt(r.args[fuse.InterruptIn]().Unique) {
 			return fuse.OK
 		}
 		runtime.Gosched()  // for the goroutine that has read the request, or is about to reply

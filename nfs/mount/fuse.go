@@ -83,12 +83,10 @@ func status(err error) fuse.Status {
 	if err == nil {
 		return fuse.OK
 	}
-	var errno syscall.Errno
-	if errors.As(err, &errno) {
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		return fuse.Status(errno)
 	}
-	var st proto.Status
-	if errors.As(err, &st) {
+	if st, ok := errors.AsType[proto.Status](err); ok {
 		return fuse.Status(st.Errno())
 	}
 	return fuse.EIO

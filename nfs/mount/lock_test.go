@@ -9,7 +9,7 @@ import (
 
 // The agent's status, its checks of containers and its mounts all ask whether a mount process runs, at any time.
 func TestAskingForTheProcessChangesNothing(t *testing.T) {
-	st := Status{Spec: Spec{StateDir: t.TempDir(), Target: "/volume"}}
+	st := Status{StateDir: t.TempDir(), Target: "/volume"}
 	must(t, os.WriteFile(st.lockFile(), nil, 0o600))
 	var done atomic.Bool
 	var other sync.WaitGroup

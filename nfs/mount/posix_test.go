@@ -218,9 +218,7 @@ func appends(t *testing.T, a, b string) {
 	var wg sync.WaitGroup
 	const each = 50
 	for _, d := range []string{a, b} {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			f, err := os.OpenFile(d+"/log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 			if err != nil {
 				t.Error(err)
@@ -232,7 +230,7 @@ func appends(t *testing.T, a, b string) {
 					t.Error(err)
 				}
 			}
-		}()
+		})
 	}
 	wg.Wait()
 	got, err := os.ReadFile(a + "/log")
@@ -247,9 +245,7 @@ func exclusive(t *testing.T, a, b string) {
 		var won atomic.Int32
 		var wg sync.WaitGroup
 		for _, d := range []string{a, b, a, b} {
-			wg.Add(1)
-			go func() {
-				defer wg.Done()
+			wg.Go(func() {
 				f, err := os.OpenFile(fmt.Sprintf("%s/lock%d", d, i), os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
 				switch {
 				case err == nil:
@@ -258,7 +254,7 @@ func exclusive(t *testing.T, a, b string) {
 				case !errors.Is(err, fs.ErrExist):
 					t.Error(err)
 				}
-			}()
+			})
 		}
 		wg.Wait()
 		if won.Load() != 1 {
@@ -354,15 +350,13 @@ func largeDir(t *testing.T, a, b string) {
 	const n = 2000
 	var wg sync.WaitGroup
 	for w := range 16 {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			for i := w; i < n; i += 16 {
 				if err := unix.Mknod(fmt.Sprintf("%s/file-%04d", a, i), unix.S_IFIFO|0o644, 0); err != nil {
 					t.Error(err)
 				}
 			}
-		}()
+		})
 	}
 	wg.Wait()
 	es, err := os.ReadDir(b)

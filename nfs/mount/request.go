@@ -61,7 +61,7 @@ type request struct {
 }
 
 // args decodes the next structure. The first one begins with the header.
-func args[T any](r *request) *T {
+func (r *request) args[T any]() *T {
 	var size T
 	b := r.in[:unsafe.Sizeof(size)]
 	r.in = r.in[len(b):]
@@ -76,7 +76,7 @@ func (r *request) name() string {
 }
 
 // result adds a structure of zeros to the reply.
-func result[T any](r *request) *T {
+func (r *request) result[T any]() *T {
 	var size T
 	b := r.room(int(unsafe.Sizeof(size)))
 	clear(b)
@@ -107,18 +107,18 @@ func (fs *fileSystem) execute(r *request) (st fuse.Status) {
 	case opInit:
 		initialize(r)
 	case opForget:
-		fs.Forget(r.NodeId, args[fuse.ForgetIn](r).Nlookup)
+		fs.Forget(r.NodeId, r.args[fuse.ForgetIn]().Nlookup)
 	case opBatchForget:
-		for range args[batchForgetIn](r).Count {
-			one := args[forgetOne](r)
+		for range r.args[batchForgetIn]().Count {
+			one := r.args[forgetOne]()
 			fs.Forget(one.NodeID, one.Lookups)
 		}
 	case opGetattr:
-		st = fs.GetAttr(r.cancel, args[fuse.GetAttrIn](r), result[fuse.AttrOut](r))
+		st = fs.GetAttr(r.cancel, r.args[fuse.GetAttrIn](), r.result[fuse.AttrOut]())
 	case opSetattr:
-		st = fs.SetAttr(r.cancel, args[fuse.SetAttrIn](r), result[fuse.AttrOut](r))
+		st = fs.SetAttr(r.cancel, r.args[fuse.SetAttrIn](), r.result[fuse.AttrOut]())
 	case opStatfs:
-		st = fs.StatFs(r.cancel, r.InHeader, result[fuse.StatfsOut](r))
+		st = fs.StatFs(r.cancel, r.InHeader, r.result[fuse.StatfsOut]())
 	case opReadlink:
 		var target []byte
 		target, st = fs.Readlink(r.cancel, r.InHeader)
@@ -133,9 +133,9 @@ func (fs *fileSystem) execute(r *request) (st fuse.Status) {
 
 func (fs *fileSystem) executeOnXattr(r *request) (st fuse.Status) {
 	if r.Opcode == opRemovexattr {
-		return fs.RemoveXattr(r.cancel, args[fuse.InHeader](r), r.name())
+		return fs.RemoveXattr(r.cancel, r.args[fuse.InHeader](), r.name())
 	}
-	in, reply := args[xattrIn](r), ""
+	in, reply := r.args[xattrIn](), ""
 	switch name := r.name(); r.Opcode {
 	case opSetxattr:
 		return fs.SetXattr(r.cancel, in, name, string(r.in))
@@ -146,7 +146,7 @@ func (fs *fileSystem) executeOnXattr(r *request) (st fuse.Status) {
 	}
 	switch {
 	case in.Size == 0: // the caller asks how much room it needs
-		result[fuse.GetXAttrOut](r).Size = uint32(len(reply))
+		r.result[fuse.GetXAttrOut]().Size = uint32(len(reply))
 	case len(reply) > int(in.Size):
 		return fuse.ERANGE
 	default:
@@ -158,21 +158,21 @@ func (fs *fileSystem) executeOnXattr(r *request) (st fuse.Status) {
 func (fs *fileSystem) executeOnName(r *request) fuse.Status {
 	switch r.Opcode {
 	case opLookup:
-		return fs.Lookup(r.cancel, args[fuse.InHeader](r), r.name(), result[fuse.EntryOut](r))
+		return fs.Lookup(r.cancel, r.args[fuse.InHeader](), r.name(), r.result[fuse.EntryOut]())
 	case opCreate:
-		return fs.Create(r.cancel, args[fuse.CreateIn](r), r.name(), result[fuse.CreateOut](r))
+		return fs.Create(r.cancel, r.args[fuse.CreateIn](), r.name(), r.result[fuse.CreateOut]())
 	case opMknod:
-		return fs.Mknod(r.cancel, args[fuse.MknodIn](r), r.name(), result[fuse.EntryOut](r))
+		return fs.Mknod(r.cancel, r.args[fuse.MknodIn](), r.name(), r.result[fuse.EntryOut]())
 	case opMkdir:
-		return fs.Mkdir(r.cancel, args[fuse.MkdirIn](r), r.name(), result[fuse.EntryOut](r))
+		return fs.Mkdir(r.cancel, r.args[fuse.MkdirIn](), r.name(), r.result[fuse.EntryOut]())
 	case opSymlink:
-		return fs.Symlink(r.cancel, args[fuse.InHeader](r), r.name(), r.name(), result[fuse.EntryOut](r))
+		return fs.Symlink(r.cancel, r.args[fuse.InHeader](), r.name(), r.name(), r.result[fuse.EntryOut]())
 	case opLink:
-		return fs.Link(r.cancel, args[fuse.LinkIn](r), r.name(), result[fuse.EntryOut](r))
+		return fs.Link(r.cancel, r.args[fuse.LinkIn](), r.name(), r.result[fuse.EntryOut]())
 	case opRename:
-		return fs.Rename(r.cancel, args[renameIn](r), r.name(), r.name())
+		return fs.Rename(r.cancel, r.args[renameIn](), r.name(), r.name())
 	case opUnlink, opRmdir:
-		return fs.Remove(r.cancel, args[fuse.InHeader](r), r.name())
+		return fs.Remove(r.cancel, r.args[fuse.InHeader](), r.name())
 	}
 	return fs.executeOnHandle(r)
 }
@@ -180,41 +180,41 @@ func (fs *fileSystem) executeOnName(r *request) fuse.Status {
 func (fs *fileSystem) executeOnHandle(r *request) (st fuse.Status) {
 	switch r.Opcode {
 	case opOpen:
-		st = fs.Open(r.cancel, args[fuse.OpenIn](r), result[fuse.OpenOut](r))
+		st = fs.Open(r.cancel, r.args[fuse.OpenIn](), r.result[fuse.OpenOut]())
 	case opRead:
-		in, n := args[fuse.ReadIn](r), 0
+		in, n := r.args[fuse.ReadIn](), 0
 		n, st = fs.Read(r.cancel, in, r.room(int(in.Size)))
 		r.filled(n)
 	case opWrite:
-		in, out := args[fuse.WriteIn](r), result[fuse.WriteOut](r)
+		in, out := r.args[fuse.WriteIn](), r.result[fuse.WriteOut]()
 		out.Size, st = fs.Write(r.cancel, in, r.in)
 	case opFallocate:
-		st = fs.Fallocate(r.cancel, args[fuse.FallocateIn](r))
+		st = fs.Fallocate(r.cancel, r.args[fuse.FallocateIn]())
 	case opLseek:
-		st = fs.Lseek(r.cancel, args[fuse.LseekIn](r), result[fuse.LseekOut](r))
+		st = fs.Lseek(r.cancel, r.args[fuse.LseekIn](), r.result[fuse.LseekOut]())
 	case opFsync:
-		st = fs.Fsync(r.cancel, args[fuse.FsyncIn](r))
+		st = fs.Fsync(r.cancel, r.args[fuse.FsyncIn]())
 	case opGetlk:
-		st = fs.GetLk(r.cancel, args[fuse.LkIn](r), result[fuse.LkOut](r))
+		st = fs.GetLk(r.cancel, r.args[fuse.LkIn](), r.result[fuse.LkOut]())
 	case opSetlk:
-		st = fs.SetLk(r.cancel, args[fuse.LkIn](r))
+		st = fs.SetLk(r.cancel, r.args[fuse.LkIn]())
 	case opSetlkw:
-		st = fs.SetLkw(r.cancel, args[fuse.LkIn](r))
+		st = fs.SetLkw(r.cancel, r.args[fuse.LkIn]())
 	case opFlush:
-		st = fs.Flush(r.cancel, args[fuse.FlushIn](r))
+		st = fs.Flush(r.cancel, r.args[fuse.FlushIn]())
 	case opRelease, opReleasedir:
-		fs.Release(args[fuse.ReleaseIn](r))
+		fs.Release(r.args[fuse.ReleaseIn]())
 	case opOpendir:
-		st = fs.OpenDir(args[fuse.OpenIn](r), result[fuse.OpenOut](r))
+		st = fs.OpenDir(r.args[fuse.OpenIn](), r.result[fuse.OpenOut]())
 	case opReaddir:
-		in := args[fuse.ReadIn](r)
+		in := r.args[fuse.ReadIn]()
 		list := fuse.NewDirEntryList(r.room(int(in.Size)), in.Offset)
 		st = fs.ReadDir(r.cancel, in, list)
 		r.filled(len(list.Bytes()))
 	case opFsyncdir:
-		st = fs.FsyncDir(r.cancel, args[fuse.FsyncIn](r))
+		st = fs.FsyncDir(r.cancel, r.args[fuse.FsyncIn]())
 	case opIoctl:
-		st = fs.Ioctl(args[fuse.IoctlIn](r), result[fuse.IoctlOut](r))
+		st = fs.Ioctl(r.args[fuse.IoctlIn](), r.result[fuse.IoctlOut]())
 	default:
 		st = fuse.ENOSYS
 	}
@@ -237,7 +237,7 @@ func initialize(r *request) {
 	var in fuse.InitIn // is shorter before Linux 5.17
 	copy(unsafe.Slice((*byte)(unsafe.Pointer(&in)), unsafe.Sizeof(in)), r.in)
 	features := in.Flags64() & wanted
-	*result[fuse.InitOut](r) = fuse.InitOut{Major: 7, Minor: min(in.Minor, minorVersion), Flags: uint32(features), Flags2: uint32(features >> 32),
+	*r.result[fuse.InitOut]() = fuse.InitOut{Major: 7, Minor: min(in.Minor, minorVersion), Flags: uint32(features), Flags2: uint32(features >> 32),
 		MaxReadAhead: in.MaxReadAhead, MaxWrite: proto.MaxIO, MaxPages: uint16(proto.MaxIO / os.Getpagesize()),
 		MaxBackground: maxBackground, CongestionThreshold: maxBackground * 3 / 4}
 }

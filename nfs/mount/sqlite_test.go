@@ -72,11 +72,9 @@ func testHammer(t *testing.T, each int, restarts int) {
 	progress := make(chan bool, 4*each)
 	errs := make(chan error, 2)
 	for k, db := range dbs {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			errs <- hammer(db, fmt.Sprint("host", k), each, func(int) { progress <- true })
-		}()
+		})
 	}
 	for r := range restarts {
 		for range 2 * each / (restarts + 1) {
@@ -139,16 +137,14 @@ func testAcknowledged(t *testing.T, hosts int) {
 		var stop atomic.Bool
 		var wg sync.WaitGroup
 		for w := range acked {
-			wg.Add(1)
-			go func() {
-				defer wg.Done()
+			wg.Go(func() {
 				for i := int64(1); !stop.Load(); i++ {
 					if durably(d, round, w, i, hosts == 1) != nil {
 						return // the mount is dead
 					}
 					acked[w].Store(i)
 				}
-			}()
+			})
 		}
 		deadline := time.Now().Add(20 * time.Second)
 		for acked[0].Load() < 25 && time.Now().Before(deadline) {

@@ -123,7 +123,7 @@ func (b Bitmap) Encode(e *xdr.Encoder) {
 // DecodeBitmap reads a set. unknown reports attributes that Bitmap cannot represent.
 func DecodeBitmap(d *xdr.Decoder) (b Bitmap, unknown bool) {
 	n := d.Count(maxBitmapWords, 4)
-	for i := 0; i < n; i++ {
+	for i := range n {
 		w := d.U32()
 		if i < len(b) {
 			b[i] = w

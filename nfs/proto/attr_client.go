@@ -45,7 +45,7 @@ func DecodeAttr(d *xdr.Decoder) (a Attr) {
 		d.Fail(ErrAttrNotSupp)
 		return a
 	}
-	for n := 0; n < 96; n++ {
+	for n := range 96 {
 		if m.Has(n) {
 			a.decodeOne(b, n)
 		}

@@ -58,7 +58,7 @@ const maxFragments = 1024
 // ReadRecord reads one record of at most MaxRecord bytes. The caller may give it to buffer.Free.
 func ReadRecord(r io.Reader) ([]byte, error) {
 	var rec []byte
-	for i := 0; i < maxFragments; i++ {
+	for range maxFragments {
 		var h [4]byte
 		if _, err := io.ReadFull(r, h[:]); err != nil {
 			return nil, err
@@ -133,7 +133,7 @@ func decodeSys(body []byte, c *Cred, outer *xdr.Decoder) {
 	d.Opaque(255)
 	c.UID, c.GID = d.U32(), d.U32()
 	n := d.Count(16, 4)
-	for i := 0; i < n; i++ {
+	for range n {
 		c.Groups = append(c.Groups, d.U32())
 	}
 	if d.Err() != nil {

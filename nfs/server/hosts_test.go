@@ -130,8 +130,7 @@ func (w *world) fault(s *site) {
 	case n < 9:
 		w.log("lose replies to", s)
 		m.deaf.Store(true)
-		time.Sleep(pause(w.rand, 200*time.Millisecond))
-		synctest.Wait()
+		synctest.Sleep(pause(w.rand, 200*time.Millisecond))
 		if m.deaf.Store(false); n < 7 {
 			w.crashAll()
 		} else {

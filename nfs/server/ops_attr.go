@@ -41,7 +41,7 @@ func (c *compound) encodeAll(a store.Attr, want proto.Bitmap) {
 	if !want.And(spaceAttrs).Empty() {
 		u = c.x.vol.Usage()
 	}
-	for n := 0; n < 96; n++ {
+	for n := range 96 {
 		if want.Has(n) {
 			c.encodeOne(e, n, a, u)
 		}

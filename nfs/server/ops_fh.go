@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"slices"
 	"syscall"
 
 	"appliance/nfs/proto"
@@ -139,12 +140,7 @@ func (c *compound) inGroup(gid uint32) bool {
 	if c.cred.GID == gid {
 		return true
 	}
-	for _, g := range c.cred.Groups {
-		if g == gid {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(c.cred.Groups, gid)
 }
 
 // mayDelete checks the permission to delete the entry a of directory d, including the sticky bit.

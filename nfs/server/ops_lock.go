@@ -227,7 +227,7 @@ func opFreeStateid(c *compound) proto.Status {
 func opTestStateid(c *compound) proto.Status {
 	n := c.d.Count(1024, 16)
 	var sids []proto.Stateid
-	for i := 0; i < n; i++ {
+	for range n {
 		sids = append(sids, proto.DecodeStateid(c.d))
 	}
 	if c.d.Err() != nil {

@@ -104,8 +104,8 @@ func (t *Table) applyCreate(r *Record) error {
 	if d.dir.names[r.Name] != nil || t.inodes[r.Ino] != nil || r.Ino < t.nextIno {
 		return fmt.Errorf("create of %d in %d clashes", r.Ino, r.Dir)
 	}
-	n := &inode{Attr: Attr{Ino: r.Ino, Kind: r.Kind, Mode: r.Set.Mode, UID: r.Set.UID, GID: r.Set.GID, Nlink: 1,
-		Size: uint64(len(r.Target)), Atime: r.Time, Mtime: r.Time, Btime: r.Time, Major: r.Major, Minor: r.Minor, Verf: r.Verf},
+	n := &inode{Ino: r.Ino, Kind: r.Kind, Mode: r.Set.Mode, UID: r.Set.UID, GID: r.Set.GID, Nlink: 1,
+		Size: uint64(len(r.Target)), Atime: r.Time, Mtime: r.Time, Btime: r.Time, Major: r.Major, Minor: r.Minor, Verf: r.Verf,
 		target: r.Target}
 	if r.Set.Mask.Has(proto.AttrSize) {
 		n.Size = r.Set.Size

@@ -40,8 +40,7 @@ func TestWhenCheckpointsBegin(t *testing.T) {
 				v.mu.Unlock()
 			}
 			doneBy := func(d time.Duration) bool {
-				time.Sleep(time.Until(began.Add(d)))
-				synctest.Wait()
+				synctest.Sleep(time.Until(began.Add(d)))
 				return v.wal.size() == 0
 			}
 			if c.notBy >= 0 && doneBy(c.notBy) {
@@ -162,8 +161,7 @@ func TestCheckpointAfterAFullDisk(t *testing.T) {
 		}
 		create(t, v, "f")
 		for _, want := range []int{2, 1} {
-			time.Sleep(2 * checkpointEvery)
-			synctest.Wait()
+			synctest.Sleep(2 * checkpointEvery)
 			if segs, _ := segments(v.dir); len(segs) != want || v.Err() != nil {
 				t.Fatalf("%d segments, want %d; %v", len(segs), want, v.Err())
 			}

@@ -168,7 +168,7 @@ func TestCopiesAgainstModel(t *testing.T) {
 	var n atomic.Int64
 	rapid.Check(t, func(rt *rapid.T) {
 		dir := filepath.Join(base, fmt.Sprint(n.Add(1)))
-		p := &pair{machine: machine{dir: filepath.Join(dir, "a"), files: map[string]Ino{}, data: map[Ino][]byte{}, links: map[Ino]int{}}, copyDir: filepath.Join(dir, "b"), epoch: 1}
+		p := &pair{dir: filepath.Join(dir, "a"), files: map[string]Ino{}, data: map[Ino][]byte{}, links: map[Ino]int{}, copyDir: filepath.Join(dir, "b"), epoch: 1}
 		p.v = p.begin(rt, p.dir, p.epoch)
 		defer func() {
 			crash(p.v)

@@ -224,7 +224,7 @@ func TestPowerCutDuringAReplay(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	v = &Volume{dir: dir, files: newFiles(dir), Tree: Tree{t: table}}
+	v = &Volume{dir: dir, files: newFiles(dir), t: table}
 	cut := errors.New("power cut")
 	_, err = replay(dir, table.lsn, func(r *Record) error {
 		if err := v.redo(r, false); err != nil || r.Op != OpWrite {

@@ -114,8 +114,8 @@ type Table struct {
 // NewTable returns the table of a volume with an empty root directory.
 func NewTable(mode, uid, gid uint32, now int64) *Table {
 	t := emptyTable()
-	t.inodes[Root] = &inode{Attr: Attr{Ino: Root, Kind: proto.Dir, Mode: mode, UID: uid, GID: gid, Nlink: 2,
-		Change: 1, Atime: now, Mtime: now, Ctime: now, Btime: now, Parent: Root}, dir: newDirectory()}
+	t.inodes[Root] = &inode{Ino: Root, Kind: proto.Dir, Mode: mode, UID: uid, GID: gid, Nlink: 2,
+		Change: 1, Atime: now, Mtime: now, Ctime: now, Btime: now, Parent: Root, dir: newDirectory()}
 	return t
 }
 

@@ -115,13 +115,11 @@ func (t *Tunnel) accept(ctx context.Context, l net.Listener, handle func(context
 			continue
 		}
 		sem <- struct{}{}
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			defer c.Close()
 			handle(ctx, c)
 			<-sem
-		}()
+		})
 	}
 }
 

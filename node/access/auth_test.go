@@ -3,6 +3,7 @@ package access
 import (
 	"context"
 	"errors"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"testing"
@@ -120,9 +121,7 @@ func request(from string, h http.Header) *http.Request {
 		r.RemoteAddr = "@"
 		r = r.WithContext(AsRoot(context.Background(), nil))
 	}
-	for k, v := range h {
-		r.Header[k] = v
-	}
+	maps.Copy(r.Header, h)
 	return r
 }
 

@@ -13,7 +13,6 @@ import (
 	"appliance/node/api"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
-	"appliance/raft/pki"
 	"appliance/raft/wire"
 	"appliance/registry"
 )
@@ -40,7 +39,7 @@ func TestForwardedRequests(t *testing.T) {
 		if r.Header.Get(headerWho) != "" {
 			t.Error("a header of the sender has arrived")
 		}
-		peer := wire.Peer{Identity: pki.Identity{ID: "id-ms1", Name: "ms1", Role: model.RoleAgent}}
+		peer := wire.Peer{ID: "id-ms1", Name: "ms1", Role: model.RoleAgent}
 		a.ServePassed(apis).ServeHTTP(w, r.WithContext(wire.WithPeer(r.Context(), peer)))
 	}))
 	defer master.Close()
@@ -134,7 +133,7 @@ func TestOnlyACurrentStateSaysThatAForwarderIsNoMember(t *testing.T) {
 		{"known, without a leader", func() error { return errors.New("no leader") }, http.StatusOK},
 	} {
 		a := Control{Store: c.Store, Sync: func(context.Context) error { return tc.sync() }}
-		ctx := wire.WithPeer(t.Context(), wire.Peer{Identity: pki.Identity{ID: "id-ms1", Name: "ms1", Role: model.RoleAgent}})
+		ctx := wire.WithPeer(t.Context(), wire.Peer{ID: "id-ms1", Name: "ms1", Role: model.RoleAgent})
 		w := httptest.NewRecorder()
 		a.ServePassed(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})).ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", PathPassed+"/v1/kv/a", nil))
 		if w.Code != tc.code {

@@ -125,8 +125,7 @@ func (p *Passer) send(ctx context.Context, r *http.Request, body io.Reader) (*ht
 
 // dialed returns why a connection failed, without the addresses.
 func dialed(err error) string {
-	var op *net.OpError
-	if errors.As(err, &op) {
+	if op, ok := errors.AsType[*net.OpError](err); ok {
 		return op.Err.Error()
 	}
 	return err.Error()

@@ -136,8 +136,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer a.wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	a.wg.Add(1)
-	go func() { defer a.wg.Done(); a.report.run(ctx) }()
+	a.wg.Go(func() { a.report.run(ctx) })
 	if err := a.resume(ctx); err != nil {
 		return err
 	}
@@ -186,8 +185,7 @@ func (a *Agent) await(ctx context.Context, snap *state.Snapshot) error {
 	tick, cancel := context.WithTimeout(ctx, sleep.Next(time.Second))
 	defer cancel()
 	changed := make(chan struct{})
-	a.wg.Add(1)
-	go func() { defer a.wg.Done(); defer close(changed); _ = snap.Wait(tick, tables...) }()
+	a.wg.Go(func() { defer close(changed); _ = snap.Wait(tick, tables...) })
 	select {
 	case id := <-a.done:
 		delete(a.workers, id)
@@ -296,15 +294,13 @@ func (a *Agent) spawn(ctx context.Context, t model.Task, spec model.AppSpec, cp 
 		w.stop(t.StopWhy)
 	}
 	a.workers[t.ID] = w
-	a.wg.Add(1)
-	go func() {
-		defer a.wg.Done()
+	a.wg.Go(func() {
 		w.run(ctx)
 		select {
 		case a.done <- t.ID:
 		case <-ctx.Done():
 		}
-	}()
+	})
 }
 
 // specOf returns what a task runs: the spec of its release, or one made from

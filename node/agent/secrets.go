@@ -86,7 +86,7 @@ func hasSecrets(spec *model.AppSpec) bool {
 func amongSecrets(f *model.ContainerFile) bool { return filepath.Dir(f.Target()) == secretsPath }
 
 func readOnly(path, source string) mount {
-	return mount{VolumeMount: model.VolumeMount{Path: path, ReadOnly: true}, dir: source}
+	return mount{Path: path, ReadOnly: true, dir: source}
 }
 
 func secretsDir(cfg Config, task string) string {

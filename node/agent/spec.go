@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"maps"
 	"sort"
 	"strconv"
 	"strings"
@@ -160,7 +161,7 @@ func mappings(t model.Task, spec model.AppSpec) []runtime.PortMapping {
 			break
 		}
 		inside := insidePort(t, spec, i)
-		for _, proto := range strings.Split(p.Protocol, ",") { // Marathon allows "udp,tcp"
+		for proto := range strings.SplitSeq(p.Protocol, ",") { // Marathon allows "udp,tcp"
 			out = append(out, runtime.PortMapping{HostPort: uint16(t.Ports[i]), ContainerPort: uint16(inside), Protocol: proto})
 		}
 	}
@@ -170,8 +171,8 @@ func mappings(t model.Task, spec model.AppSpec) []runtime.PortMapping {
 // hostname returns the short form of the task id: the part after the last dot.
 func hostname(task string) string {
 	id := containerID(task)
-	if i := strings.LastIndexByte(task, '.'); i >= 0 {
-		id = containerID(task[i+1:])
+	if _, last, ok := strings.CutLast(task, "."); ok {
+		id = containerID(last)
 	}
 	const maxHost = 63 // RFC 1123 label
 	if len(id) > maxHost {
@@ -221,9 +222,7 @@ func environment(cfg Config, t model.Task, spec model.AppSpec) []string {
 	if len(list) > 0 {
 		vars["PORT"], vars["PORTS"] = strconv.Itoa(listenPort(t, spec)), strings.Join(list, ",")
 	}
-	for k, v := range spec.Env {
-		vars[k] = v
-	}
+	maps.Copy(vars, spec.Env)
 	out := make([]string, 0, len(vars))
 	for k, v := range vars {
 		if v != "" || spec.Env[k] != "" || hasKey(spec.Env, k) {

@@ -324,15 +324,13 @@ func (w *worker) supervise(ctx context.Context) (runtime.Exit, error) {
 		err  error
 	}
 	ended := make(chan outcome, 1)
-	wg.Add(1)
-	go func() { defer wg.Done(); exit, err := w.eng.wait(life); ended <- outcome{exit, err} }()
+	wg.Go(func() { exit, err := w.eng.wait(life); ended <- outcome{exit, err} })
 	if len(w.spec.Checks) > 0 {
 		p := &prober{addr: w.a.cfg.Addr, task: w.task, spec: w.spec, checks: w.spec.Settled().Checks, exec: w.eng.exec, set: w.setHealth,
 			note: w.note, listeners: w.eng.listeners, waits: w.waits,
 			replaceable: w.replaceable,
 			kill:        w.fail}
-		wg.Add(1)
-		go func() { defer wg.Done(); p.run(probing) }()
+		wg.Go(func() { p.run(probing) })
 	}
 	if claims := w.a.claims(&w.task, &w.spec); w.a.cfg.Volumes != nil && slices.ContainsFunc(claims, func(c model.Claim) bool { return !c.Local }) {
 		wg.Go(func() { w.watchMounts(probing, claims) })
@@ -580,7 +578,7 @@ func (c *container) start(ctx context.Context) error {
 		if err := fetch(ctx, dir, f.URIs); err != nil {
 			return err
 		}
-		mounts = append(mounts, mount{VolumeMount: model.VolumeMount{Path: mesosSandbox}, dir: dir})
+		mounts = append(mounts, mount{Path: mesosSandbox, dir: dir})
 	}
 	secret, err := c.secretMounts(ctx)
 	if err != nil {

@@ -74,17 +74,17 @@ type Step struct {
 }
 
 func (s *Server) backupRoutes() {
-	operate(s, "/backups/schedule", s.expectBackups)
-	steps(s, "/backups", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
+	s.operate("/backups/schedule", s.expectBackups)
+	s.steps("/backups", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
 		if req.Keep < 0 {
 			return nil, model.Errorf(model.CodeInvalid, "%d backups cannot be kept", req.Keep).Try("give a number from 1 on, or 0 to keep all")
 		}
 		return s.Backups.Create(ctx, req.Place, req.Keep, report)
 	})
-	steps(s, "/backups/list", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
+	s.steps("/backups/list", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
 		return s.Backups.List(ctx, req.Place, report)
 	})
-	steps(s, "/backups/restore", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
+	s.steps("/backups/restore", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
 		began := time.Now()
 		out, err := s.Backups.Restore(ctx, req.Place, req.Selection, report)
 		if err == nil {
@@ -96,7 +96,7 @@ func (s *Server) backupRoutes() {
 
 // steps mounts work for operators that may take hours. It ends when the caller is gone. Agents do not
 // forward it, since it uses directories of the master that receives it.
-func steps[T any](s *Server, path string, fn func(ctx context.Context, req *T, report func(string)) (any, error)) {
+func (s *Server) steps[T any](path string, fn func(ctx context.Context, req *T, report func(string)) (any, error)) {
 	s.raw("POST", path, operator, func(w http.ResponseWriter, r *http.Request) error {
 		req := new(T)
 		if strict(http.MaxBytesReader(w, r.Body, maxBody), req) != nil { // the decoder's error could contain the password

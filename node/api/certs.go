@@ -65,7 +65,7 @@ func (s *Server) certificateRoutes() {
 	s.get("/certificates", s.certificates)
 	s.onMaster("POST", "/certificates", s.authorized(operator, s.addCertificate), requireEncrypted)
 	s.operateRaw("DELETE", "/certificates/{name}", s.removeCertificate)
-	operate(s, "/certificates/renew", s.renewCertificate)
+	s.operate("/certificates/renew", s.renewCertificate)
 	s.get("/issuers", s.issuers)
 	s.onMaster("POST", "/issuers", s.authorized(operator, s.putIssuer), requireEncrypted)
 	s.operateRaw("DELETE", "/issuers/{name}", func(w http.ResponseWriter, r *http.Request) error {

@@ -13,7 +13,7 @@ import (
 // nextRoutes are for tests of upgrades, which need a change of the next
 // protocol level.
 func (s *Server) nextRoutes() {
-	operate(s, "/upgrade/future", func(ctx context.Context, c *command.PutFuture) (any, error) {
+	s.operate("/upgrade/future", func(ctx context.Context, c *command.PutFuture) (any, error) {
 		_, err := command.Do(ctx, s.Proposer, c)
 		return c, err
 	})

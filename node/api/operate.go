@@ -11,8 +11,8 @@ var operator = Need{Write: true, Operator: true}
 // operate mounts a change for operators. Agents forward it to a master, which
 // checks the sender's permission itself. fn sees everything that was acknowledged
 // before, so it may say that something does not exist.
-func operate[T any](s *Server, path string, fn func(ctx context.Context, req *T) (any, error)) {
-	s.onMaster("POST", path, decoded(s, func(*T) Need { return operator }, func(ctx context.Context, req *T) (any, error) {
+func (s *Server) operate[T any](path string, fn func(ctx context.Context, req *T) (any, error)) {
+	s.onMaster("POST", path, s.decoded(func(*T) Need { return operator }, func(ctx context.Context, req *T) (any, error) {
 		if err := s.Cluster.Sync(ctx); err != nil {
 			return nil, err
 		}

@@ -46,7 +46,7 @@ func TestRollbackReturnsToWhatRanBefore(t *testing.T) {
 				}
 				return acc, resp.StatusCode
 			}
-			for _, step := range strings.Fields(tt.steps) {
+			for step := range strings.FieldsSeq(tt.steps) {
 				if _, status := change(step); status != 200 {
 					t.Fatalf("%s: %d", step, status)
 				}

@@ -158,32 +158,32 @@ func (s *Server) Handler() http.Handler {
 	})
 	s.raw("GET", "/access", readApps(""), s.accessLog)
 	s.raw("POST", "/exec/{task}", readApps(""), s.exec)
-	post(s, "/deploy", func(r *DeployRequest) Need { return Need{Write: true, Deploy: envOf(r.App, r.Env)} }, s.deploy)
-	post(s, "/run", func(r *RunRequest) Need { return Need{Write: true, Private: true, Deploy: envOf(r.App, r.Env)} }, s.run)
-	post(s, "/images/fetch", func(*ImageRequest) Need { return Need{Write: true, Push: true} }, s.fetchImage)
-	post(s, "/promote", func(r *PromoteRequest) Need { return Need{Write: true, Deploy: r.To} }, s.promote)
-	post(s, "/scale", func(r *ScaleRequest) Need { return Need{Write: true, Deploy: envOf(r.App, r.Env)} }, s.scale)
-	post(s, "/pause", func(r *PauseRequest) Need { return Need{Write: true, Deploy: envOf(r.App, r.Env)} }, s.pause)
-	post(s, "/rollback", func(r *RollbackRequest) Need { return Need{Write: true, Deploy: envOf(r.App, r.Env)} }, s.rollback)
-	post(s, "/restart", func(r *RollbackRequest) Need { return Need{Write: true, Deploy: envOf(r.App, r.Env)} }, s.restart)
-	post(s, "/stop", func(r *StopRequest) Need { return Need{Write: true, Deploy: envOf(r.App, r.Env)} }, s.stop)
-	post(s, "/leave", func(*LeaveRequest) Need { return operator }, s.leave) // it is this node that leaves, so no other can handle it
-	operate(s, "/drain", s.drain)
-	operate(s, "/nodes/set", s.setNode)
-	operate(s, "/environments", s.putEnvironment)
+	s.post("/deploy", func(r *DeployRequest) Need { return Need{Write: true, Deploy: envOf(r.App, r.Env)} }, s.deploy)
+	s.post("/run", func(r *RunRequest) Need { return Need{Write: true, Private: true, Deploy: envOf(r.App, r.Env)} }, s.run)
+	s.post("/images/fetch", func(*ImageRequest) Need { return Need{Write: true, Push: true} }, s.fetchImage)
+	s.post("/promote", func(r *PromoteRequest) Need { return Need{Write: true, Deploy: r.To} }, s.promote)
+	s.post("/scale", func(r *ScaleRequest) Need { return Need{Write: true, Deploy: envOf(r.App, r.Env)} }, s.scale)
+	s.post("/pause", func(r *PauseRequest) Need { return Need{Write: true, Deploy: envOf(r.App, r.Env)} }, s.pause)
+	s.post("/rollback", func(r *RollbackRequest) Need { return Need{Write: true, Deploy: envOf(r.App, r.Env)} }, s.rollback)
+	s.post("/restart", func(r *RollbackRequest) Need { return Need{Write: true, Deploy: envOf(r.App, r.Env)} }, s.restart)
+	s.post("/stop", func(r *StopRequest) Need { return Need{Write: true, Deploy: envOf(r.App, r.Env)} }, s.stop)
+	s.post("/leave", func(*LeaveRequest) Need { return operator }, s.leave) // it is this node that leaves, so no other can handle it
+	s.operate("/drain", s.drain)
+	s.operate("/nodes/set", s.setNode)
+	s.operate("/environments", s.putEnvironment)
 	s.operateRaw("DELETE", "/environments/{name}", s.removeEnvironment)
-	operate(s, "/tokens/join", s.joinToken)
-	operate(s, "/tokens/api", s.apiToken)
+	s.operate("/tokens/join", s.joinToken)
+	s.operate("/tokens/api", s.apiToken)
 	s.get("/tokens", s.tokens)
 	s.operateRaw("DELETE", "/tokens/{id}", s.revoke)
 	s.operateRaw("DELETE", "/nodes/{name}", s.removeNode)
 	s.raw("GET", "/audit", Need{Operator: true}, s.current(s.audit))
 	s.get("/autopilot", s.autopilot)
-	operate(s, "/autopilot", s.setAutopilot)
+	s.operate("/autopilot", s.setAutopilot)
 	s.get("/ports", s.ports)
-	operate(s, "/ports", s.openHostPorts)
-	operate(s, "/proxies", s.trustProxies)
-	operate(s, "/vip", s.setVIP)
+	s.operate("/ports", s.openHostPorts)
+	s.operate("/proxies", s.trustProxies)
+	s.operate("/vip", s.setVIP)
 	s.snapshotRoutes()
 	s.backupRoutes()
 	s.volumeRoutes()
@@ -254,12 +254,12 @@ func answered(fn handler) http.HandlerFunc {
 }
 
 // post mounts a handler for changes with a strict JSON body.
-func post[T any](s *Server, path string, need func(*T) Need, fn func(ctx context.Context, req *T) (any, error)) {
-	s.mux.HandleFunc("POST "+Prefix+path, decoded(s, need, fn))
+func (s *Server) post[T any](path string, need func(*T) Need, fn func(ctx context.Context, req *T) (any, error)) {
+	s.mux.HandleFunc("POST "+Prefix+path, s.decoded(need, fn))
 }
 
 // decoded wraps fn with the check of permissions and a strict JSON body.
-func decoded[T any](s *Server, need func(*T) Need, fn func(ctx context.Context, req *T) (any, error)) http.HandlerFunc {
+func (s *Server) decoded[T any](need func(*T) Need, fn func(ctx context.Context, req *T) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		req := new(T)
 		if err := strict(http.MaxBytesReader(w, r.Body, maxBody), req); err != nil {

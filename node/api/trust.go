@@ -55,8 +55,8 @@ type TrustRequest struct {
 
 func (s *Server) trustRoutes() {
 	s.get("/trust", s.trust)
-	operate(s, "/trust", s.rotateKey)
-	operate(s, "/tokens/join/rotate", s.rotateToken)
+	s.operate("/trust", s.rotateKey)
+	s.operate("/tokens/join/rotate", s.rotateToken)
 }
 
 func (s *Server) trust(_ *http.Request, snap *state.Snapshot) (any, error) {

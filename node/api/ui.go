@@ -207,8 +207,7 @@ func (s *Server) page(title, body string, fill func(*http.Request, *state.Snapsh
 		if fill != nil {
 			if err := fill(r, snap, &p); err != nil {
 				status := http.StatusInternalServerError
-				var e *model.Error
-				if errors.As(err, &e) {
+				if e, ok := errors.AsType[*model.Error](err); ok {
 					status = statusOf[e.Code]
 				}
 				http.Error(w, err.Error(), status)

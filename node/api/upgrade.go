@@ -82,19 +82,19 @@ func (s *Server) upgradeRoutes() {
 		defer cancel()
 		return s.Upgrade.Status(ctx), nil
 	})
-	operate(s, "/upgrade/finish", func(ctx context.Context, _ *struct{}) (any, error) {
+	s.operate("/upgrade/finish", func(ctx context.Context, _ *struct{}) (any, error) {
 		level, err := s.Upgrade.Finish(ctx)
 		return UpgradeStatus{Level: level, Possible: level}, err
 	})
-	operate(s, "/upgrade/hold", func(ctx context.Context, req *HoldRequest) (any, error) {
+	s.operate("/upgrade/hold", func(ctx context.Context, req *HoldRequest) (any, error) {
 		if req.For < time.Minute || req.For > MaxHold {
 			return nil, model.Errorf(model.CodeInvalid, "an upgrade cannot be held for %s", req.For).Try("give between a minute and %s", MaxHold)
 		}
 		until, err := s.Upgrade.Hold(ctx, req.For)
 		return UpgradeStatus{Held: until}, err
 	})
-	operate(s, "/upgrade/check", func(ctx context.Context, _ *struct{}) (any, error) { return s.Upgrade.Check(ctx) })
-	operate(s, "/upgrade/resume", func(ctx context.Context, _ *struct{}) (any, error) {
+	s.operate("/upgrade/check", func(ctx context.Context, _ *struct{}) (any, error) { return s.Upgrade.Check(ctx) })
+	s.operate("/upgrade/resume", func(ctx context.Context, _ *struct{}) (any, error) {
 		return struct{}{}, s.Upgrade.Resume(ctx)
 	})
 }

@@ -95,9 +95,9 @@ func checkVolumeName(name string) error {
 
 func (s *Server) volumeRoutes() {
 	s.get("/volumes", s.volumes)
-	operate(s, "/volumes", s.createVolume)
-	operate(s, "/volumes/resize", s.resizeVolume)
-	operate(s, "/volumes/move", s.moveVolume)
+	s.operate("/volumes", s.createVolume)
+	s.operate("/volumes/resize", s.resizeVolume)
+	s.operate("/volumes/move", s.moveVolume)
 	s.operateRaw("DELETE", "/volumes/{name}", s.removeVolume)
 	s.raw("POST", "/volumes/{name}/files/{do}", operator, s.volumeFiles)
 	s.raw("POST", "/volumes/clone", operator, func(w http.ResponseWriter, r *http.Request) error {

@@ -107,8 +107,7 @@ func TestMasterThatIsBehindSavesNoSnapshot(t *testing.T) {
 			t.Errorf("it has saved entry %d of %d", index, newest)
 		}
 		c.Must(&command.KVTxn{Ops: []command.KVOp{{Verb: "set", Key: "a"}}})
-		time.Sleep(2 * snapshotLook)
-		synctest.Wait()
+		synctest.Sleep(2 * snapshotLook)
 		if at, index := Newest(node.Dir(config.SnapshotDir)); index != newest || time.Since(at) > 3*snapshotLook {
 			t.Errorf("after it has caught up: entry %d of %d, from %s", index, newest, at)
 		}

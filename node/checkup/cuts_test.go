@@ -54,7 +54,7 @@ func TestConsequencesOfCuts(t *testing.T) {
 				time.Sleep(time.Second)
 				cuts.note(faults, roles{leader: c.leader, voters: []string{"1", "2", "3"},
 					master: func(id string) bool { return id != "a" }, answers: func(id string) bool { return id != c.dead }})
-				for _, id := range strings.Split("123sa", "") {
+				for id := range strings.SplitSeq("123sa", "") {
 					if cuts.Isolated(id) {
 						got.isolated += id
 					}

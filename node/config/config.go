@@ -19,7 +19,6 @@ import (
 	"appliance/raft/durable"
 	"appliance/raft/model"
 	"appliance/raft/pki"
-	"appliance/raft/storage"
 	"appliance/raft/wire"
 )
 
@@ -203,7 +202,7 @@ func (c Config) Dir(name string) string { return filepath.Join(c.Data, name) }
 
 // Raft returns the configuration of a master's log.
 func (c Config) Raft(replica *raft.Replica, log *slog.Logger) raft.Config {
-	return raft.Config{ID: c.ID, Addr: c.Addr(), Files: storage.Files{Dir: c.Dir(raftDir), Copies: c.Dir(secondCopyDir), Aside: c.Dir(DamagedDir)}, Replica: replica, Log: log}
+	return raft.Config{ID: c.ID, Addr: c.Addr(), Dir: c.Dir(raftDir), Copies: c.Dir(secondCopyDir), Aside: c.Dir(DamagedDir), Replica: replica, Log: log}
 }
 
 // Addr is where other nodes connect to this one.

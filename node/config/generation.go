@@ -30,7 +30,7 @@ type Generation struct {
 
 // ReadGeneration returns the generation of a master's log.
 func ReadGeneration(c Config) (Generation, error) {
-	g := Generation{Generation: wire.Generation{Number: 1}}
+	g := Generation{Number: 1}
 	path, second, aside := c.Twice(GenerationFile)
 	body, err := durable.ReadTwice(path, second, aside, nil)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -12,14 +12,13 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
-	"appliance/raft/pki"
 	"appliance/raft/state"
 	"appliance/raft/wire"
 )
 
 func TestAuthorizeProposals(t *testing.T) {
-	master := wire.Peer{Identity: pki.Identity{ID: "m1", Role: model.RoleMaster}}
-	agent := wire.Peer{Identity: pki.Identity{ID: "a1", Role: model.RoleAgent}}
+	master := wire.Peer{ID: "m1", Role: model.RoleMaster}
+	agent := wire.Peer{ID: "a1", Role: model.RoleAgent}
 	cases := []struct {
 		name string
 		peer wire.Peer
@@ -94,7 +93,7 @@ func TestAgentsCannotEvadeTheRulesForApps(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := Authorize(c.Store.Snapshot(), wire.Peer{Identity: pki.Identity{ID: "a1", Role: model.RoleAgent}}, raw); (err == nil) != tc.ok {
+		if err := Authorize(c.Store.Snapshot(), wire.Peer{ID: "a1", Role: model.RoleAgent}, raw); (err == nil) != tc.ok {
 			t.Errorf("%s: %v", tc.name, err)
 		}
 	}

@@ -88,8 +88,7 @@ func Start(program string) (*Successor, error) {
 
 // refused explains why a successor could not start.
 func refused(err error) error {
-	var e *model.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*model.Error](err); ok {
 		return e
 	}
 	if errors.Is(err, io.EOF) {

@@ -165,8 +165,7 @@ func TestOnlySilentMachinesAreProbed(t *testing.T) {
 			t.Errorf("%+v", e)
 		}
 		h.set("a", false)
-		time.Sleep(2 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(2 * time.Second)
 		if e := p.Examine("a"); e != (sched.Evidence{}) {
 			t.Errorf("of a node that is heard again: %+v", e)
 		}

@@ -121,7 +121,7 @@ func (l *lagging) Linearize(ctx context.Context) error {
 // A pull would get the previous image of a tag that was just pushed.
 func TestReadsWaitForANodeThatHasJustFallenBehind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, log := commandtest.New(), &lagging{stray: stray{led: "m2"}}
+		c, log := commandtest.New(), &lagging{led: "m2"}
 		g := New(Config{Core: log, Store: c.Store, Master: true})
 		for i, read := range []struct {
 			lag, took time.Duration

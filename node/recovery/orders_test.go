@@ -25,8 +25,8 @@ import (
 func stopped(t *testing.T, term uint64) *Service {
 	t.Helper()
 	dir := t.TempDir()
-	r := &Service{Generation: config.Generation{Generation: wire.Generation{Number: 1}}, Config: Config{Log: slog.New(slog.DiscardHandler),
-		Node: config.Config{ID: "m1", Name: "m1", Role: model.RoleMaster, Advertise: "127.0.0.1", Masters: []string{"127.0.0.2:7600"}, Data: dir}}}
+	r := &Service{Generation: config.Generation{Generation: wire.Generation{Number: 1}}, Log: slog.New(slog.DiscardHandler),
+		Node: config.Config{ID: "m1", Name: "m1", Role: model.RoleMaster, Advertise: "127.0.0.1", Masters: []string{"127.0.0.2:7600"}, Data: dir}}
 	if err := r.Node.Save(); err != nil {
 		t.Fatal(err)
 	}
@@ -429,7 +429,7 @@ func TestResyncOfAnAgent(t *testing.T) {
 
 func TestCanReadmit(t *testing.T) {
 	servers := func(voters string) (out []raft.Server) {
-		for _, id := range strings.Fields(voters) {
+		for id := range strings.FieldsSeq(voters) {
 			out = append(out, raft.Server{ID: id, Voter: true})
 		}
 		return out

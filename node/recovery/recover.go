@@ -321,7 +321,7 @@ func (p *Plan) sign(all []observation) error {
 		return err
 	}
 	proof, err := ca.Sign(config.Statement(keys.Identity().Cluster, p.Generation))
-	p.generation = config.Generation{Generation: wire.Generation{Number: p.Generation, Proof: proof}, Node: p.Node, Last: p.Last}
+	p.generation = config.Generation{Number: p.Generation, Proof: proof, Node: p.Node, Last: p.Last}
 	return err
 }
 

@@ -19,7 +19,7 @@ func (firstGeneration) RoundTrip(*http.Request) (*http.Response, error) {
 // Lost masters may return and elect a leader. They do not know those that have joined after the recovery.
 func TestOlderGenerationRemovesNobody(t *testing.T) {
 	for own, want := range map[uint64]bool{1: true, 2: false} {
-		r := &Service{Config: Config{Dialer: wire.NewDialer(nil)}}
+		r := &Service{Dialer: wire.NewDialer(nil)}
 		r.Dialer.ProbeClient().Transport = firstGeneration{}
 		r.Dialer.Fence(wire.NewFence(func() wire.Generation { return wire.Generation{Number: own} }, nil))
 		if got := r.saysRemoved(t.Context(), "192.0.2.1:7600"); got != want {

@@ -138,7 +138,7 @@ func TestCertificatesHaveOwnAddressesOnly(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		renewed, err := a.renew(wire.WithPeer(t.Context(), wire.Peer{Identity: pki.Identity{ID: ans.ID, Name: "ms1", Role: model.RoleAgent}}), joinCSR(t))
+		renewed, err := a.renew(wire.WithPeer(t.Context(), wire.Peer{ID: ans.ID, Name: "ms1", Role: model.RoleAgent}), joinCSR(t))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -49,7 +49,7 @@ func TestRenewalOfExpiredCertificates(t *testing.T) {
 			if !tc.majority {
 				a.sync = func(context.Context) error { return raft.ErrNoLeader }
 			}
-			peer := wire.Peer{Identity: pki.Identity{ID: "a1", Name: "ms1", Role: pki.Agent}, Expired: tc.expired > 0, NotAfter: now.Add(-tc.expired)}
+			peer := wire.Peer{ID: "a1", Name: "ms1", Role: pki.Agent, Expired: tc.expired > 0, NotAfter: now.Add(-tc.expired)}
 			req, err := pki.NewRequest(rand.Reader)
 			if err != nil {
 				t.Fatal(err)

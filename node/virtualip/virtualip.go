@@ -128,7 +128,7 @@ func Check(node config.Config, address string) error {
 	if err := checkHook(address); err != nil {
 		return err
 	}
-	_, err := (&Candidate{Config: Config{Node: node}}).router(address, masters)
+	_, err := (&Candidate{Node: node}).router(address, masters)
 	return err
 }
 

@@ -17,7 +17,6 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
-	"appliance/raft/pki"
 	"appliance/raft/wire"
 )
 
@@ -48,7 +47,7 @@ func TestOldPrimaryDoesNotReplaceANewerCopy(t *testing.T) {
 			}
 			dial := func(context.Context, string) (net.Conn, error) {
 				out, in := net.Pipe()
-				go v.ServeCopy(in, wire.Peer{Identity: pki.Identity{ID: "id-mm1"}})
+				go v.ServeCopy(in, wire.Peer{ID: "id-mm1"})
 				err := rpc.WriteHello(out, id)
 				time.Sleep(time.Millisecond) // the reply waits
 				if now := identified(c.Store.Snapshot(), id); !restarted && now.Primary == "id-mm1" {

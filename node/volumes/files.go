@@ -306,8 +306,7 @@ func (t *volumeTree) try(op, name string, run func(by client.Caller) error) erro
 	if err != nil && t.served.Err() != nil {
 		err = fmt.Errorf("%w: %w", rpc.ErrFenced, context.Cause(t.served))
 	}
-	var status proto.Status
-	if errors.As(err, &status) {
+	if status, ok := errors.AsType[proto.Status](err); ok {
 		err = status.Errno()
 	}
 	if errors.Is(err, syscall.ESTALE) {

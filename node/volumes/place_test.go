@@ -74,7 +74,7 @@ func TestWhenASpareMasterGetsACopy(t *testing.T) {
 		"not if it is full itself":         {0, "cd", "abc", "ab", "abc"},
 		"of a new volume":                  {0, "bc", "a", "a", "abd"},
 	} {
-		v := Service{Config: Config{Alive: func(id string) bool { return id != "c" || c.down == 0 }, BadDisk: func(id string) bool { return strings.Contains(c.bad, id) }}}
+		v := Service{Alive: func(id string) bool { return id != "c" || c.down == 0 }, BadDisk: func(id string) bool { return strings.Contains(c.bad, id) }}
 		var all []*model.Node
 		for id := range strings.SplitSeq("abcd", "") {
 			all = append(all, &model.Node{ID: id, Status: model.NodeReady})
@@ -108,7 +108,7 @@ func TestWhoseCutMovesAVolume(t *testing.T) {
 			cluster.Deploy(model.AppSpec{ID: "/test/web", Instances: 1, Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}})
 			cluster.Run("web.1", "/test/web", "user")
 		}
-		v := Service{Config: Config{Store: cluster.Store, Lost: func(string) bool { return c.lost }, CutFrom: func(string) []string { return []string{"id-user"} }}}
+		v := Service{Store: cluster.Store, Lost: func(string) bool { return c.lost }, CutFrom: func(string) []string { return []string{"id-user"} }}
 		if v.ReachedByUsers("id-mm1", &vol) == c.counts {
 			t.Errorf("%+v does not hold", c)
 		}

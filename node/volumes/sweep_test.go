@@ -127,7 +127,7 @@ func TestSaveLeavesOutTheMountOfAnEarlierVolume(t *testing.T) {
 			}
 			old := commandtest.New()
 			old.Must(&command.PutVolume{Volume: model.Volume{Name: "db", ID: "0", Primary: "id-mm1"}})
-			if started := (&Service{Config: Config{Node: v.Node, Store: old.Store}}); started.Save(ctx, "db") == nil {
+			if started := (&Service{Node: v.Node, Store: old.Store}); started.Save(ctx, "db") == nil {
 				t.Error("no error with the old state of a node that has just started")
 			}
 		})

@@ -498,5 +498,5 @@ func (v *Service) candidates(snap *state.Snapshot) (out []string) {
 
 // Abandon lets the users of mounted volumes end, when the node has stopped for ever.
 func Abandon(c config.Config) error {
-	return mount.Abandon((&Service{Config: Config{Node: c}}).stateDir())
+	return mount.Abandon((&Service{Node: c}).stateDir())
 }

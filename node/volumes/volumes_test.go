@@ -57,7 +57,7 @@ func TestChooseTheServerOfAVolume(t *testing.T) {
 			for _, id := range c.w.dead {
 				dead[id] = true
 			}
-			v := &Service{Config: Config{Leader: func() string { return c.w.leader }, Holder: func() string { return c.w.holder }, Alive: func(id string) bool { return !dead[id] }}}
+			v := &Service{Leader: func() string { return c.w.leader }, Holder: func() string { return c.w.holder }, Alive: func(id string) bool { return !dead[id] }}
 			if got := cmp.Or(v.candidates(cluster.Store.Snapshot())...); got != c.want {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
@@ -68,7 +68,7 @@ func TestChooseTheServerOfAVolume(t *testing.T) {
 // In the middle of an outage that would read as a loss of data.
 func TestOnlyACurrentStateSaysThatAVolumeWasRemoved(t *testing.T) {
 	for _, outdated := range []error{nil, errors.New("no leader")} {
-		v := &Service{Config: Config{Store: commandtest.New().Store, Sync: func(context.Context) error { return outdated }}}
+		v := &Service{Store: commandtest.New().Store, Sync: func(context.Context) error { return outdated }}
 		if _, err := v.Mount(t.Context(), "db"); err == nil || strings.Contains(err.Error(), "removed") != (outdated == nil) {
 			t.Errorf("%v: %v", outdated, err)
 		}
@@ -85,7 +85,7 @@ func TestVolumesAreForNodesWithATaskThatMountsThem(t *testing.T) {
 	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: "t", Path: "/data"}, {Name: "p", Path: "/other"}}})
 	c.Run("db.1", "/test/db", "ms1")
 	asked := 0
-	v := &Service{Config: Config{Store: c.Store, Sync: func(context.Context) error { asked++; return nil }}}
+	v := &Service{Store: c.Store, Sync: func(context.Context) error { asked++; return nil }}
 	try := func(name, peer, volume string, ok, fenced bool) {
 		t.Helper()
 		err := v.authorize(peer, volume)
@@ -125,7 +125,7 @@ func TestVolumesAreForNodesWithATaskThatMountsThem(t *testing.T) {
 
 	// After a start the state may be old: a single writer has to wait for the
 	// newest one.
-	v = &Service{Config: Config{Store: c.Store, Sync: func(context.Context) error { return errors.New("no master answers") }}}
+	v = &Service{Store: c.Store, Sync: func(context.Context) error { return errors.New("no master answers") }}
 	try("after a start without masters", "id-ms2", "t", false, false)
 	if uses := v.users("t"); !uses("id-ms1") {
 		t.Error("fenced by a state that may be old")
@@ -136,7 +136,7 @@ func TestVolumesAreForNodesWithATaskThatMountsThem(t *testing.T) {
 // look unused then are used by running containers.
 func TestUnusedVolumesAreUnmountedOnlyWhenTheStateIsCurrent(t *testing.T) {
 	c := commandtest.New()
-	v := &Service{Config: Config{Node: config.Config{ID: "id-ms1", Run: t.TempDir()}, Store: c.Store, Log: slog.New(slog.DiscardHandler)}}
+	v := &Service{Node: config.Config{ID: "id-ms1", Run: t.TempDir()}, Store: c.Store, Log: slog.New(slog.DiscardHandler)}
 	file := recordMount(t, mount.Spec{Volume: "notes", Target: filepath.Join(t.TempDir(), "notes"), StateDir: v.stateDir()}) + ".json"
 	v.Sync = func(context.Context) error { return errors.New("no master answers") }
 	v.sweep(t.Context())
@@ -154,9 +154,9 @@ func TestUnusedVolumesAreUnmountedOnlyWhenTheStateIsCurrent(t *testing.T) {
 // test replaces it.
 func storage(t *testing.T, c *commandtest.Cluster, id, dir string) *Service {
 	t.Helper()
-	v := &Service{Config: Config{Node: config.Config{ID: id, Data: t.TempDir(), Run: t.TempDir()}, Store: c.Store, Proposer: c, Log: slog.New(slog.DiscardHandler),
+	v := &Service{Node: config.Config{ID: id, Data: t.TempDir(), Run: t.TempDir()}, Store: c.Store, Proposer: c, Log: slog.New(slog.DiscardHandler),
 		Sync: func(context.Context) error { return nil }, Lost: func(string) bool { return false }, CutFrom: func(string) []string { return nil },
-		Leader: func() string { return id }}}
+		Leader: func() string { return id }}
 	var err error
 	if v.server, err = server.Open(dir, server.Options{Reserve: 1 << 20, Authorize: v.authorize, Users: v.users, Copies: v.copies, Leads: v.leads, Blocks: v.blocks}); err != nil {
 		t.Fatal(err)
@@ -254,7 +254,7 @@ func TestMembersOfAVolume(t *testing.T) {
 	master := func(id, status string) *model.Node {
 		return &model.Node{ID: id, Role: model.RoleMaster, Status: model.NodeStatus(status)}
 	}
-	v := &Service{Config: Config{Alive: func(id string) bool { return id != "silent" }, BadDisk: func(string) bool { return false }}}
+	v := &Service{Alive: func(id string) bool { return id != "silent" }, BadDisk: func(string) bool { return false }}
 	ready, down := string(model.NodeReady), string(model.NodeDown)
 	for _, c := range []struct {
 		name    string

@@ -18,7 +18,7 @@ var start = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
 // voter, "-a" a standby, "a!" dead, "a?" down for a moment, "+a" a master that is
 // no member, "a~" has left and still runs, "a*" is unfit, "a<" is behind.
 func parse(text string) (members []Member, masters []Master) {
-	for _, w := range strings.Fields(text) {
+	for w := range strings.FieldsSeq(text) {
 		id := strings.Trim(w, "+-!?~*<")
 		if !strings.HasPrefix(w, "+") {
 			members = append(members, Member{id, id + ":1", !strings.HasPrefix(w, "-"), strings.HasSuffix(w, "~")})

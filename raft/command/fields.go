@@ -67,8 +67,7 @@ func searchMarked(t reflect.Type, seen map[reflect.Type]bool) bool {
 	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
 		return searchMarked(t.Elem(), seen)
 	case reflect.Struct:
-		for i := range t.NumField() {
-			f := t.Field(i)
+		for f := range t.Fields() {
 			if f.Tag.Get(levelTag) != "" || searchMarked(f.Type, seen) {
 				return true
 			}

@@ -117,8 +117,7 @@ func addFields(out map[string]string, seen map[reflect.Type]bool, t reflect.Type
 			return
 		}
 		seen[t] = true
-		for i := range t.NumField() {
-			f := t.Field(i)
+		for f := range t.Fields() {
 			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 			if f.IsExported() && !f.Anonymous && name != "-" {
 				if name == "" {

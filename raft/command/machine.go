@@ -100,8 +100,7 @@ func (m *Machine) Restore(r io.Reader) error {
 }
 
 func fatalIfNewer(err error) error {
-	var newer *state.NewerError
-	if errors.As(err, &newer) {
+	if _, ok := errors.AsType[*state.NewerError](err); ok {
 		return fatal{err}
 	}
 	return err

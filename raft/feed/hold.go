@@ -146,7 +146,7 @@ func (f *Follower) requestPart(ctx context.Context, addr string, every time.Dura
 		f.parts.apps = f.parts.apps[:min(len(f.parts.apps), maxNames)]
 		f.mu.Unlock()
 	}
-	req := partRequest{Need: Need{Visitors: f.conf.Part.Visitors()}, Heartbeat: every}
+	req := partRequest{Visitors: f.conf.Part.Visitors(), Heartbeat: every}
 	f.mu.Lock()
 	req.Apps = append(req.Apps, f.parts.apps...)
 	f.mu.Unlock()

@@ -124,7 +124,7 @@ func (p *Parts) serve(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	s := &part{parts: p, node: peer.ID, name: peer.Name, first: req.Index, every: min(max(req.Heartbeat, heartbeat), slowestHeartbeat), wake: make(chan struct{}, 1), need: req.Need, apps: map[string]bool{}, rows: map[state.RowID]struct{}{}, limit: maxRows,
-		stream: stream{server: p.server, out: bufio.NewWriterSize(w, partBuffer), ctl: http.NewResponseController(w), at: max(req.Index, req.After), gone: r.Context().Done()}}
+		server: p.server, out: bufio.NewWriterSize(w, partBuffer), ctl: http.NewResponseController(w), at: max(req.Index, req.After), gone: r.Context().Done()}
 	s.whole = req.Index == 0 || !s.begin(req.Term)
 	p.join(s, req.Index, req.Has)
 	defer p.leave(s)

@@ -294,7 +294,7 @@ func (l *large) join(need Need, index uint64) (*Parts, *part) {
 	l.current()
 	p := l.parts[l.Members[0].ID]
 	s := &part{parts: p, node: "a1", name: "a1", wake: make(chan struct{}, 1), need: need, apps: map[string]bool{}, rows: map[state.RowID]struct{}{}, limit: maxRows, whole: index == 0,
-		stream: stream{server: p.server, at: index, ctl: http.NewResponseController(httptest.NewRecorder())}}
+		server: p.server, at: index, ctl: http.NewResponseController(httptest.NewRecorder())}
 	p.join(s, index, nil)
 	return p, s
 }
@@ -320,7 +320,7 @@ func TestNeedsOfAnAgentAreBounded(t *testing.T) {
 	l := newLarge(t, 1)
 	l.deploy("/test/a", "a2", model.Route{Host: "a"})
 	p, s := l.join(Need{Visitors: true}, 0)
-	ctx := wire.WithPeer(t.Context(), wire.Peer{Identity: pki.Identity{ID: "a1", Name: "a1", Role: model.RoleAgent}})
+	ctx := wire.WithPeer(t.Context(), wire.Peer{ID: "a1", Name: "a1", Role: model.RoleAgent})
 	for i := range maxNames + 9 {
 		for _, app := range []string{"/test/a", fmt.Sprint("/test/gone", i)} {
 			if _, err := p.more(ctx, holdRequest{Apps: []string{app}}); err != nil {
@@ -353,7 +353,7 @@ func TestLongRowsAreSent(t *testing.T) {
 	}
 	tx.Commit(1)
 	out := &bytes.Buffer{}
-	s := &part{parts: &Parts{}, stream: stream{out: bufio.NewWriter(out), ctl: http.NewResponseController(httptest.NewRecorder())}}
+	s := &part{parts: &Parts{}, out: bufio.NewWriter(out), ctl: http.NewResponseController(httptest.NewRecorder())}
 	if err := s.send(round{view: store.Snapshot(), index: 1, term: 1}, rows, false); err != nil {
 		t.Fatal(err)
 	}

@@ -56,16 +56,14 @@ func TestPersist(t *testing.T) {
 			replica.Apply([]raft.Entry{{Index: index, Term: 1}})
 		}
 		change()
-		time.Sleep(4 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(4 * time.Second)
 		if f.saved != 1 {
 			t.Errorf("a single change: saved %d", f.saved)
 		}
 		saves, last := 0, f.saved
 		for range 600 { // a minute
 			change()
-			time.Sleep(100 * time.Millisecond)
-			synctest.Wait()
+			synctest.Sleep(100 * time.Millisecond)
 			if f.saved != last {
 				saves, last = saves+1, f.saved
 			}

@@ -25,8 +25,8 @@ func TestAuditRecordsInJSON(t *testing.T) {
 	for range 2000 {
 		r := model.AuditRecord{At: time.Unix(random.Int63n(1<<34), random.Int63n(2)*random.Int63n(1e9)).In(time.FixedZone("", 60*random.Intn(900)))}
 		fields := reflect.ValueOf(&r).Elem()
-		for i := range fields.NumField() {
-			if f := fields.Field(i); f.Type() != reflect.TypeFor[time.Time]() && random.Intn(4) > 0 {
+		for _, f := range fields.Fields() {
+			if f.Type() != reflect.TypeFor[time.Time]() && random.Intn(4) > 0 {
 				v, ok := quick.Value(f.Type(), random)
 				if !ok {
 					t.Fatalf("no values of %v", f.Type())

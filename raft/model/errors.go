@@ -59,8 +59,7 @@ func (e *Error) Try(format string, args ...any) *Error {
 
 // CodeOf returns the code of err, CodeInternal if it is not an Error.
 func CodeOf(err error) Code {
-	var e *Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*Error](err); ok {
 		return e.Code
 	}
 	return CodeInternal

@@ -138,8 +138,7 @@ func TestKeychainRenewsSoonAfterItRanOut(t *testing.T) {
 			t.Fatal("the certificate has not expired")
 		}
 		back.Store(true)
-		time.Sleep(urgentRetry)
-		synctest.Wait()
+		synctest.Sleep(urgentRetry)
 		if k.Expired(time.Now()) {
 			t.Errorf("still not renewed %s after the masters came back", urgentRetry)
 		}

@@ -15,7 +15,6 @@ import (
 
 	"appliance/raft"
 	"appliance/raft/pki"
-	"appliance/raft/storage"
 	"appliance/raft/wire"
 	"appliance/raft/wire/wiretest"
 )
@@ -115,7 +114,7 @@ func (m *Member) Start() *Member {
 		log = Logger()
 	}
 	m.Node, err = raft.Open(raft.Config{
-		ID: m.ID, Addr: m.Addr, Files: storage.Files{Dir: m.Dir}, Storage: m.storage(), Replica: raft.NewReplica(machine), Listener: srv.Listener(wire.Raft),
+		ID: m.ID, Addr: m.Addr, Dir: m.Dir, Storage: m.storage(), Replica: raft.NewReplica(machine), Listener: srv.Listener(wire.Raft),
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			conn, err := dialer.Dial(ctx, addr, wire.Raft)
 			if err == nil && m.cluster.OnDial != nil {

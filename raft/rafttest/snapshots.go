@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"syscall"
 	"time"
 
@@ -53,8 +54,8 @@ func (v *volume) List() ([]*hraft.SnapshotMeta, error) {
 	v.disk.mu.Lock()
 	defer v.disk.mu.Unlock()
 	var out []*hraft.SnapshotMeta
-	for i := len(v.snaps) - 1; i >= 0; i-- {
-		meta := v.snaps[i].meta
+	for _, v0 := range slices.Backward(v.snaps) {
+		meta := v0.meta
 		out = append(out, &meta)
 	}
 	return out, nil

@@ -18,7 +18,7 @@ import (
 // auditRow is a record whose texts and time depend on its number.
 func auditRow(seq, index uint64) *model.AuditRecord {
 	zone := []*time.Location{time.UTC, time.FixedZone("", 5400), time.FixedZone("", -3600)}[seq%3]
-	r := &model.AuditRecord{Meta: model.Meta{CreateIndex: index, ModifyIndex: index}, Seq: seq, Index: index,
+	r := &model.AuditRecord{CreateIndex: index, ModifyIndex: index, Seq: seq, Index: index,
 		At: time.Unix(int64(seq)*100000, int64(seq)).In(zone), What: "KVTxn", Subject: strings.Repeat("\u00e4", int(seq%5)),
 		Actor: model.Actor{Who: fmt.Sprint("w", seq), Via: "\x00"}}
 	if seq > 1 {

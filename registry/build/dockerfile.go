@@ -235,7 +235,7 @@ func (p *parser) label(line int, rest string) error {
 }
 
 func (p *parser) expose(line int, rest string) error {
-	for _, f := range strings.Fields(rest) {
+	for f := range strings.FieldsSeq(rest) {
 		port, err := parsePort(f)
 		if err != nil {
 			return syntax(line, "EXPOSE: %v", err)

@@ -162,7 +162,7 @@ func (s *Service) readThrough(ctx context.Context, d ref.Digest) (blob.Content, 
 		return s.Store.Open(d)
 	}
 	r := &fillReader{ctx: ctx, f: f, file: file}
-	return blob.Content{Info: blob.Info{Digest: d, Size: f.size}, ReadSeekCloser: r}, nil
+	return blob.Content{Digest: d, Size: f.size, ReadSeekCloser: r}, nil
 }
 
 // fillReader reads a fill from its beginning and waits for missing data.

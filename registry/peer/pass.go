@@ -27,7 +27,7 @@ func (s *Service) passThrough(ctx context.Context, d ref.Digest) (blob.Content, 
 		}
 	}
 	r := &remote{ctx: ctx, service: s, from: from, d: d}
-	return blob.Content{Info: blob.Info{Digest: d, Size: from.size}, ReadSeekCloser: r}, nil
+	return blob.Content{Digest: d, Size: from.size, ReadSeekCloser: r}, nil
 }
 
 // remote reads a master's copy; each seek needs a new request.

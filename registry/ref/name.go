@@ -93,11 +93,11 @@ func Parse(s string) (Reference, error) {
 
 // validPort checks the port of a host, if there is one.
 func validPort(host string) bool {
-	i := strings.LastIndexByte(host, ':')
-	if i < 0 || strings.HasSuffix(host, "]") {
+	_, text, ok := strings.CutLast(host, ":")
+	if !ok || strings.HasSuffix(host, "]") {
 		return true
 	}
-	port, err := strconv.ParseUint(host[i+1:], 10, 16)
+	port, err := strconv.ParseUint(text, 10, 16)
 	return err == nil && port > 0
 }
 

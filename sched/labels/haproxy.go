@@ -44,7 +44,7 @@ func (rd *reader) haproxy() {
 		o := left.below(at)
 		left.drop(at)
 		rd.names[strconv.Itoa(i)] = len(o) > 0
-		hosts, r := words(strings.ToLower(o.take("VHOST"))), route{name: strconv.Itoa(i), Route: model.Route{Port: i}}
+		hosts, r := words(strings.ToLower(o.take("VHOST"))), route{name: strconv.Itoa(i), Port: i}
 		fallback := !rd.closed && i == max(rd.fallback.Port, 0)
 		groups := words(cmp.Or(o.take("GROUP"), rd.Labels[haproxyGroup]))
 		_, said := o["ENABLED"]

@@ -31,7 +31,7 @@ func (rd *reader) own(own settings) {
 		case own[ownOne+name+".host"]+all["host"] == "":
 			rd.refuse("there is no route %s: add the label %s%[1]s.host, or use the name of a Traefik router or the number of a label for marathon-lb", name, ownOne)
 		default:
-			rd.routes = append(rd.routes, route{name: name, Route: model.Route{Port: AnyPort}})
+			rd.routes = append(rd.routes, route{name: name, Port: AnyPort})
 		}
 	}
 	if len(rd.routes) == 0 && (!rd.closed || all["host"] != "") {

@@ -105,8 +105,7 @@ func (c *call) body() (any, error) {
 	dec.UseNumber()
 	var v any
 	if err := dec.Decode(&v); err != nil {
-		var tooLarge *http.MaxBytesError
-		if errors.As(err, &tooLarge) {
+		if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 			return nil, err
 		}
 		return nil, &failure{status: http.StatusBadRequest, Message: "Invalid JSON", Details: err.Error()}

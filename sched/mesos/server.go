@@ -166,7 +166,7 @@ func responseCodec(r *http.Request) (codec, error) {
 		return jsonCodec, nil
 	}
 	proto := false
-	for _, part := range strings.Split(strings.Join(accept, ","), ",") {
+	for part := range strings.SplitSeq(strings.Join(accept, ","), ",") {
 		kind, params, err := mime.ParseMediaType(strings.TrimSpace(part))
 		if err != nil || params["q"] == "0" || params["q"] == "0.0" {
 			continue

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"time"
 
 	"appliance/raft/model"
@@ -58,12 +59,7 @@ func (st *stream) close() {
 // has reports whether the framework has a capability.
 func (ss *session) has(c wire.Capability) bool {
 	name := wire.Name(c)
-	for _, have := range ss.framework.Capabilities {
-		if have == name {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(ss.framework.Capabilities, name)
 }
 
 func (ss *session) send(e *wire.Event) {

@@ -65,7 +65,7 @@ func (n *node) do(ctx context.Context, method, path, body string) ([]byte, http.
 	return text, resp.Header, err
 }
 
-func get[T any](ctx context.Context, n *node, path string) (T, error) {
+func (n *node) get[T any](ctx context.Context, path string) (T, error) {
 	var v T
 	text, _, err := n.do(ctx, http.MethodGet, path, "")
 	if err == nil {
@@ -76,5 +76,5 @@ func get[T any](ctx context.Context, n *node, path string) (T, error) {
 
 // status returns the node's own view of the cluster, without asking the leader.
 func (n *node) status(ctx context.Context) (api.Status, error) {
-	return get[api.Status](ctx, n, api.Prefix+"/status?stale")
+	return n.get[api.Status](ctx, api.Prefix+"/status?stale")
 }

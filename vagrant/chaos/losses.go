@@ -112,7 +112,7 @@ func (r *run) servedWithout(ctx context.Context, master string) error {
 		other = masters[len(masters)-1].Name
 	}
 	n := r.load.nodes[slices.IndexFunc(r.load.nodes, func(n *node) bool { return n.name == other })]
-	volumes, err := get[[]api.VolumeView](ctx, n, api.Prefix+"/volumes?stale")
+	volumes, err := n.get[[]api.VolumeView](ctx, api.Prefix+"/volumes?stale")
 	for _, v := range volumes {
 		if v.PrimaryName == master && !v.Local {
 			return fmt.Errorf("%s still serves volume %s", master, v.Name)

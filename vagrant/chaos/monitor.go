@@ -71,7 +71,7 @@ func (w *monitor) checkStates(ctx context.Context) {
 		st, err := n.status(ctx)
 		var tasks []api.TaskView
 		if err == nil {
-			tasks, err = get[[]api.TaskView](ctx, n, api.Prefix+"/tasks?stale")
+			tasks, err = n.get[[]api.TaskView](ctx, api.Prefix+"/tasks?stale")
 		}
 		cancel()
 		if err == nil {
@@ -158,7 +158,7 @@ const auditTail = 500
 func (w *monitor) checkAudit(ctx context.Context, newest int) {
 	for _, n := range w.nodes {
 		ctx, cancel := context.WithTimeout(ctx, 10*lookEach)
-		log, err := get[api.AuditLog](ctx, n, fmt.Sprintf("%s/audit?stale&limit=%d", api.Prefix, newest))
+		log, err := n.get[api.AuditLog](ctx, fmt.Sprintf("%s/audit?stale&limit=%d", api.Prefix, newest))
 		cancel()
 		if err != nil {
 			continue
@@ -213,7 +213,7 @@ func (w *monitor) settled(ctx context.Context) error {
 func (w *monitor) why(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, pageTime)
 	defer cancel()
-	why, err := get[api.Why](ctx, w.nodes[0], api.Prefix+"/why?stale&app="+appID)
+	why, err := w.nodes[0].get[api.Why](ctx, api.Prefix+"/why?stale&app="+appID)
 	if err != nil || why.Healthy {
 		return ""
 	}

@@ -87,7 +87,7 @@ func (r *run) watchOverload(ctx context.Context) (stop func()) {
 // tasks returns the ids of the app's live tasks.
 func (r *run) tasks(ctx context.Context) (ids []string) {
 	_ = retry(ctx, settleTime, func(ctx context.Context) error {
-		list, err := get[[]api.TaskView](ctx, r.load.randomNode(), api.Prefix+"/tasks")
+		list, err := r.load.randomNode().get[[]api.TaskView](ctx, api.Prefix+"/tasks")
 		live := map[string]bool{}
 		for _, t := range list {
 			if t.Live() {

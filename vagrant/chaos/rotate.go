@@ -25,7 +25,7 @@ func (r *run) rotate(ctx context.Context) (Active, error) {
 		return Active{}, err
 	}
 	for _, ring := range model.RingNames {
-		trust, err := get[api.Trust](ctx, n, api.Prefix+"/trust")
+		trust, err := n.get[api.Trust](ctx, api.Prefix+"/trust")
 		if err != nil {
 			return Active{}, err
 		}
@@ -54,7 +54,7 @@ func (r *run) awaitRotation(ctx context.Context) {
 	}
 	r.results.check(keysRule, 1)
 	err := retry(ctx, settleTime, func(ctx context.Context) error {
-		trust, err := get[api.Trust](ctx, r.anyMaster(), api.Prefix+"/trust")
+		trust, err := r.anyMaster().get[api.Trust](ctx, api.Prefix+"/trust")
 		for _, v := range trust.Rings {
 			switch {
 			case v.Phase != "":

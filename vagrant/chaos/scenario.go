@@ -194,7 +194,7 @@ func (sc Scenario) events(length time.Duration) (list []event) {
 
 // groups parses a step's targets.
 func groups(on string) (list [][]string) {
-	for _, g := range strings.Split(on, "/") {
+	for g := range strings.SplitSeq(on, "/") {
 		list = append(list, strings.Fields(g))
 	}
 	return list

@@ -99,7 +99,7 @@ func (c *Control) server(ctx context.Context) ([]string, error) {
 	defer cancel()
 	newest := api.VolumeView{Volume: &model.Volume{}}
 	for _, m := range c.cluster.Masters() {
-		volumes, err := get[[]api.VolumeView](ctx, newNode(c.lab, m.Name), api.Prefix+"/volumes?stale")
+		volumes, err := newNode(c.lab, m.Name).get[[]api.VolumeView](ctx, api.Prefix+"/volumes?stale")
 		if err != nil {
 			continue // ask the next one
 		}

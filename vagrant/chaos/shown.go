@@ -79,11 +79,11 @@ func canDetect(kind string, a Active, machine string) bool {
 func (n *node) shows(ctx context.Context, kind string, a Active) bool {
 	ctx, cancel := context.WithTimeout(ctx, doctorTime)
 	defer cancel()
-	matrix, err := get[api.Net](ctx, n, api.Prefix+"/net")
+	matrix, err := n.get[api.Net](ctx, api.Prefix+"/net")
 	if err != nil || !inNet(matrix, kind, a) {
 		return false
 	}
-	report, err := get[doctor.Report](ctx, n, api.Prefix+"/doctor")
+	report, err := n.get[doctor.Report](ctx, api.Prefix+"/doctor")
 	return err == nil && inReport(report, matrix, kind, a)
 }
 

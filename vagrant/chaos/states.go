@@ -80,7 +80,7 @@ const alarmTail = 1000
 func (w *monitor) checkAlarms(ctx context.Context) {
 	for _, n := range w.nodes {
 		ctx, cancel := context.WithTimeout(ctx, 10*lookEach)
-		list, err := get[[]model.Event](ctx, n, fmt.Sprintf("%s/events?stale&limit=%d", api.Prefix, alarmTail))
+		list, err := n.get[[]model.Event](ctx, fmt.Sprintf("%s/events?stale&limit=%d", api.Prefix, alarmTail))
 		cancel()
 		if err == nil {
 			w.alarm(list)

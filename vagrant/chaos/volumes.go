@@ -161,7 +161,7 @@ func (r *run) gather(ctx context.Context, target string) (master string, err err
 			return err
 		}
 		master = list[0]
-		volumes, err := get[[]api.VolumeView](ctx, r.anyMaster(), api.Prefix+"/volumes")
+		volumes, err := r.anyMaster().get[[]api.VolumeView](ctx, api.Prefix+"/volumes")
 		if err != nil {
 			return err
 		}
@@ -174,7 +174,7 @@ func (r *run) gather(ctx context.Context, target string) (master string, err err
 		if err := moves.Wait(); err != nil {
 			return err
 		}
-		if volumes, err = get[[]api.VolumeView](ctx, r.anyMaster(), api.Prefix+"/volumes"); err != nil {
+		if volumes, err = r.anyMaster().get[[]api.VolumeView](ctx, api.Prefix+"/volumes"); err != nil {
 			return err
 		}
 		return copied(volumes, len(r.cluster.Masters()))

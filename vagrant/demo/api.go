@@ -68,7 +68,7 @@ func (c *apiClient) do(ctx context.Context, method, path string, body string) ([
 }
 
 // get reads from the machine's own state, without asking the leader.
-func get[T any](ctx context.Context, c *apiClient, path string) (T, error) {
+func (c *apiClient) get[T any](ctx context.Context, path string) (T, error) {
 	var v T
 	sign := "?"
 	if strings.Contains(path, sign) {
@@ -91,18 +91,18 @@ func (c *apiClient) put(ctx context.Context, key, value string) error {
 }
 
 func (s *Demo) status(ctx context.Context, machine string) (api.Status, error) {
-	return get[api.Status](ctx, s.api(machine), "/status")
+	return s.api(machine).get[api.Status](ctx, "/status")
 }
 
 // tasks returns the app's tasks in the environment, except those to be stopped.
 func (s *Demo) tasks(ctx context.Context, machine, env string) ([]api.TaskView, error) {
-	list, err := get[[]api.TaskView](ctx, s.api(machine), "/tasks?"+url.Values{"app": {model.AppID(env, appName)}}.Encode())
+	list, err := s.api(machine).get[[]api.TaskView](ctx, "/tasks?"+url.Values{"app": {model.AppID(env, appName)}}.Encode())
 	return slices.DeleteFunc(list, func(t api.TaskView) bool { return t.Stop }), err
 }
 
 // last returns the newest deployment of the app in the environment.
 func (s *Demo) last(ctx context.Context, env string) (*model.Deployment, error) {
-	list, err := get[[]*model.Deployment](ctx, s.api(s.master()), "/deployments?"+url.Values{"app": {model.AppID(env, appName)}}.Encode())
+	list, err := s.api(s.master()).get[[]*model.Deployment](ctx, "/deployments?"+url.Values{"app": {model.AppID(env, appName)}}.Encode())
 	if err != nil {
 		return nil, err
 	}

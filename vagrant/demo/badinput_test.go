@@ -175,8 +175,7 @@ func testNotRoot(t *testing.T, s *Demo) {
 				cmd.Dir = "/"
 				cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}}
 				out, err := cmd.CombinedOutput()
-				var exit *exec.ExitError
-				if errors.As(err, &exit) {
+				if _, ok := errors.AsType[*exec.ExitError](err); ok {
 					err = nil
 				}
 				return Result{Code: cmd.ProcessState.ExitCode(), Stderr: string(out)}, err

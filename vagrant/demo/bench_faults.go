@@ -83,7 +83,7 @@ func (s *Demo) roll(ctx context.Context) (first, whole time.Duration, err error)
 	}
 	first = time.Since(began)
 	err = await(ctx, commandTime, func(ctx context.Context) error {
-		d, err := get[model.Deployment](ctx, master, "/deployments/"+acc.Deployment)
+		d, err := master.get[model.Deployment](ctx, "/deployments/"+acc.Deployment)
 		if err == nil && d.State != model.DeploymentSucceeded {
 			err = fmt.Errorf("deployment %s is %s: %s", d.ID, d.State, d.Why)
 		}

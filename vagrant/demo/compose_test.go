@@ -125,7 +125,7 @@ func (s *shop) order(name string) {
 
 // instances returns the ids of all instances.
 func (s *shop) instances() []string {
-	tasks, err := get[[]api.TaskView](s.t.Context(), s.api("mm1"), "/tasks")
+	tasks, err := s.api("mm1").get[[]api.TaskView](s.t.Context(), "/tasks")
 	s.must("", err)
 	var ids []string
 	for _, t := range tasks {

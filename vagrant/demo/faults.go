@@ -115,7 +115,7 @@ func (s *Demo) settled(ctx context.Context) error {
 	if err := s.allReady(ctx); err != nil {
 		return err
 	}
-	apps, err := get[[]api.AppView](ctx, s.api(s.master()), "/apps")
+	apps, err := s.api(s.master()).get[[]api.AppView](ctx, "/apps")
 	if err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func (s *Demo) settled(ctx context.Context) error {
 // atTarget waits until an app has its desired number of ready instances.
 func (s *Demo) atTarget(ctx context.Context, id string) error {
 	return await(ctx, stepTime, func(ctx context.Context) error {
-		app, err := get[api.AppView](ctx, s.api(s.master()), "/apps"+id)
+		app, err := s.api(s.master()).get[api.AppView](ctx, "/apps"+id)
 		if err == nil && (app.Ready != app.Instances || app.Running != app.Instances) {
 			err = fmt.Errorf("%s has %d of %d instances ready", app.ID, app.Ready, app.Instances)
 		}
@@ -361,7 +361,7 @@ func (s *Demo) doctorMisses(ctx context.Context, master string) error {
 	s.out.line("   the doctor reports a master that has been away for some seconds")
 	var found doctor.Finding
 	err := awaitEvery(ctx, stepTime, time.Second/2, func(ctx context.Context) error {
-		report, err := get[doctor.Report](ctx, s.api(s.master()), "/doctor")
+		report, err := s.api(s.master()).get[doctor.Report](ctx, "/doctor")
 		for _, found = range report.Findings {
 			if found.Code == doctor.Tolerance && strings.Contains(found.Why, master) {
 				return nil
@@ -399,7 +399,7 @@ func (s *Demo) replaceMaster(ctx context.Context, lost, volume string) error {
 func (s *Demo) copied(ctx context.Context, name string) (v api.VolumeView, err error) {
 	masters := len(s.cluster.Masters())
 	err = await(ctx, stepTime, func(ctx context.Context) error {
-		list, err := get[[]api.VolumeView](ctx, s.api(s.master()), "/volumes")
+		list, err := s.api(s.master()).get[[]api.VolumeView](ctx, "/volumes")
 		for _, v = range list {
 			if v.Name == name && len(v.InSync) == masters {
 				return nil

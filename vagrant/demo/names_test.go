@@ -108,7 +108,7 @@ func TestNames(t *testing.T) {
 
 // counts returns what the instances of the neighbour have counted, by task. Those on lost nodes are missing.
 func (s *Demo) counts(ctx context.Context) (map[string][2]int, error) {
-	tasks, err := get[[]api.TaskView](ctx, s.api(s.master()), "/tasks?"+url.Values{"app": {model.AppID(envTest, "neighbour")}}.Encode())
+	tasks, err := s.api(s.master()).get[[]api.TaskView](ctx, "/tasks?"+url.Values{"app": {model.AppID(envTest, "neighbour")}}.Encode())
 	out, failed := map[string][2]int{}, error(nil)
 	for _, task := range tasks {
 		if !task.Ready {

@@ -205,7 +205,7 @@ func (p *postgres) waitForLoad(ctx context.Context) error {
 // machine returns the machine on which the server runs.
 func (p *postgres) machine(ctx context.Context) (string, error) {
 	path := "/tasks?" + url.Values{"app": {model.AppID(envTest, database)}}.Encode()
-	tasks, err := get[[]api.TaskView](ctx, p.api(p.client), path)
+	tasks, err := p.api(p.client).get[[]api.TaskView](ctx, path)
 	if err != nil || len(tasks) != 1 {
 		return "", fmt.Errorf("%d tasks, %w", len(tasks), err)
 	}

@@ -166,7 +166,7 @@ func (s *Demo) ready(ctx context.Context, machine, env string, count int) (map[s
 }
 
 func (s *Demo) app(ctx context.Context, env string) (api.AppView, error) {
-	return get[api.AppView](ctx, s.api(s.master()), "/apps"+model.AppID(env, appName))
+	return s.api(s.master()).get[api.AppView](ctx, "/apps"+model.AppID(env, appName))
 }
 
 // checkProxy checks that the VIP serves the environment's page from every instance. Several requests are on their way at

@@ -148,7 +148,7 @@ func (u *upgrades) level(t *testing.T, has, possible int) {
 	t.Helper()
 	for _, m := range []string{"mm1", "ms4"} {
 		err := await(t.Context(), stepTime, func(ctx context.Context) error {
-			st, err := get[api.UpgradeStatus](ctx, u.api(m), "/upgrade")
+			st, err := u.api(m).get[api.UpgradeStatus](ctx, "/upgrade")
 			if err == nil && (st.Level != has || st.Possible != possible || len(st.Missing) > 0) {
 				err = fmt.Errorf("%s: %+v", m, st)
 			}
@@ -205,7 +205,7 @@ func (u *upgrades) oldRefused(t *testing.T, machines ...string) {
 		}
 	}
 	u.sameState(t)
-	if after, err := get[map[string]string](t.Context(), u.api("mm3"), "/upgrade/future"); err != nil || after["in time"] != "x" {
+	if after, err := u.api("mm3").get[map[string]string](t.Context(), "/upgrade/future"); err != nil || after["in time"] != "x" {
 		t.Errorf("the change of the new level is gone: %v %v", after, err)
 	}
 }

@@ -50,7 +50,7 @@ func newServer(h http.Handler, id func(name string) string) *http.Server {
 			if name[0] == 's' {
 				role = pki.Agent
 			}
-			peer := wire.Peer{Identity: pki.Identity{Cluster: "sim", ID: id(name), Name: name, Role: role}, Addr: r.RemoteAddr}
+			peer := wire.Peer{Cluster: "sim", ID: id(name), Name: name, Role: role, Addr: r.RemoteAddr}
 			h.ServeHTTP(w, r.WithContext(wire.WithPeer(r.Context(), peer)))
 		}),
 		HTTP2: &http.HTTP2Config{

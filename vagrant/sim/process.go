@@ -20,7 +20,6 @@ import (
 	"appliance/raft/model"
 	"appliance/raft/sleep"
 	"appliance/raft/state"
-	"appliance/raft/storage"
 	"appliance/raft/wire"
 	"appliance/sched"
 )
@@ -97,7 +96,7 @@ func (p *process) startMaster() error {
 		return err
 	}
 	node, err := raft.Open(raft.Config{
-		ID: p.id, Addr: m.addr(), Files: storage.Files{Dir: m.name}, Storage: disk, Replica: p.replica,
+		ID: p.id, Addr: m.addr(), Dir: m.name, Storage: disk, Replica: p.replica,
 		Listener: p.port.Listen(wire.Raft),
 		Dial:     func(ctx context.Context, addr string) (net.Conn, error) { return p.port.Dial(ctx, addr, wire.Raft) },
 		Peer:     func(conn net.Conn) string { return c.idAt(conn.(interface{ Peer() string }).Peer()) },

@@ -242,7 +242,7 @@ func withLibraries(t *testing.T) runtimetest.Blobs {
 		t.Fatal(err)
 	}
 	list, _ := exec.Command("ldd", self).Output() // fails for a static binary
-	for _, word := range strings.Fields(string(list)) {
+	for word := range strings.FieldsSeq(string(list)) {
 		if !strings.HasPrefix(word, "/") {
 			continue
 		}

@@ -53,8 +53,8 @@ func SFTP(address string) (Storage, error) {
 		user, host, port, dir = u.User.Username(), u.Hostname(), u.Port(), strings.TrimPrefix(u.Path, "/")
 	} else {
 		host, dir, _ = strings.Cut(strings.TrimPrefix(address, "sftp:"), ":")
-		if at := strings.LastIndex(host, "@"); at >= 0 {
-			user, host = host[:at], host[at+1:]
+		if before, after, ok := strings.CutLast(host, "@"); ok {
+			user, host = before, after
 		}
 	}
 	if dir == "" || port == "" && sshPort.MatchString(dir) || !sshName.MatchString(host) || user != "" && !sshName.MatchString(user) {

@@ -99,7 +99,7 @@ func cgroupPids(path string) []int {
 		files, _ := filepath.Glob(filepath.Join(dir, "*", "cgroup.procs"))
 		for _, file := range append(files, filepath.Join(dir, "cgroup.procs")) {
 			b, _ := os.ReadFile(file)
-			for _, s := range strings.Fields(string(b)) {
+			for s := range strings.FieldsSeq(string(b)) {
 				if pid, err := strconv.Atoi(s); err == nil && !seen[pid] {
 					seen[pid] = true
 					pids = append(pids, pid)

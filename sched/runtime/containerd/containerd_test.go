@@ -111,7 +111,7 @@ func nothingLeft(t *testing.T, cfg Config) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, line := range strings.Split(string(mounts), "\n") {
+	for line := range strings.SplitSeq(string(mounts), "\n") {
 		if strings.Contains(line, cfg.Run) || strings.Contains(line, cfg.Root) {
 			t.Error("mount left:", line)
 		}

@@ -58,7 +58,7 @@ func hostsFile(node, hostname, ip, gateway string, extra []runtime.HostEntry) st
 func resolvConf(spec runtime.ContainerSpec, node, gateway string) string {
 	var b strings.Builder
 	if len(spec.Nameservers) == 0 {
-		for _, line := range strings.Split(strings.TrimRight(node, "\n"), "\n") {
+		for line := range strings.SplitSeq(strings.TrimRight(node, "\n"), "\n") {
 			f := strings.Fields(line)
 			if gateway != "" && len(f) == 2 && f[0] == "nameserver" {
 				if a, err := netip.ParseAddr(f[1]); err == nil && a.IsLoopback() {

@@ -18,7 +18,7 @@ func layerOf(t *testing.T, names string) *bytes.Buffer {
 	t.Helper()
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
-	for _, name := range strings.Fields(names) {
+	for name := range strings.FieldsSeq(names) {
 		h := &tar.Header{Name: name, Typeflag: tar.TypeReg, Mode: 0o644}
 		if strings.HasSuffix(name, "/") {
 			h.Typeflag, h.Mode = tar.TypeDir, 0o755

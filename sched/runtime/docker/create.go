@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path"
 	"slices"
@@ -132,9 +133,7 @@ func (r *Runtime) translate(spec runtime.ContainerSpec) (*container.Config, *con
 		return nil, nil, err
 	}
 	labels := map[string]string{labelNode: r.cfg.Node, labelSpec: string(specJSON)}
-	for k, v := range spec.Labels {
-		labels[k] = v
-	}
+	maps.Copy(labels, spec.Labels)
 	conf := &container.Config{
 		Image: image, Entrypoint: spec.Entrypoint, Cmd: spec.Args, Env: spec.Env, Labels: labels,
 		WorkingDir: spec.WorkDir, User: spec.User, Hostname: spec.Hostname, ExposedPorts: nat.PortSet{},

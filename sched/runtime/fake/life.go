@@ -57,9 +57,7 @@ func (r *Runtime) Start(ctx context.Context, id string) error {
 		return err
 	}
 	c.state, c.started = runtime.StateRunning, time.Now()
-	c.procs.Add(1)
-	go func() {
-		defer c.procs.Done()
+	c.procs.Go(func() {
 		code := program(c.ctx, &Proc{Spec: c.spec, Args: append(slices.Clone(c.spec.Entrypoint), c.spec.Args...),
 			Env: c.spec.Env, Stdin: strings.NewReader(""), Stdout: out, Stderr: errw, Signals: c.signals})
 		out.Close()
@@ -67,7 +65,7 @@ func (r *Runtime) Start(ctx context.Context, id string) error {
 		e.mu.Lock()
 		defer e.mu.Unlock()
 		e.endLocked(c, runtime.Exit{Known: true, Code: code})
-	}()
+	})
 	e.publishLocked(runtime.EventStart, id)
 	return nil
 }

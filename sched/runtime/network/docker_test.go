@@ -13,8 +13,8 @@ func TestLetDockerHairpin(t *testing.T) {
 	if err := LetDockerHairpin(); err != nil {
 		t.Error("without Docker:", err)
 	}
-	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: dockerBridge}}
-	port := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "port0"}, PeerName: "peer0"}
+	bridge := &netlink.Bridge{Name: dockerBridge}
+	port := &netlink.Veth{Name: "port0", PeerName: "peer0"}
 	for _, l := range []netlink.Link{bridge, port} {
 		if err := netlink.LinkAdd(l); err != nil {
 			t.Fatal(err)

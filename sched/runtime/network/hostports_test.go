@@ -219,7 +219,7 @@ func inCgroup(t *testing.T, path string, fn func()) {
 func TestFilterWithManyNetworks(t *testing.T) {
 	runtimetest.NeedsRoot(t)
 	h := HostPorts{Ports: []PortRange{{0, 65535}}}
-	for _, s := range strings.Fields("0.0.0.0/0 10.0.0.0/8 10.1.0.0/16 255.255.255.255/32 ::/0 fd00::/8") {
+	for s := range strings.FieldsSeq("0.0.0.0/0 10.0.0.0/8 10.1.0.0/16 255.255.255.255/32 ::/0 fd00::/8") {
 		h.From = append(h.From, netip.MustParsePrefix(s))
 	}
 	many := HostPorts{}

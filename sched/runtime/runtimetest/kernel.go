@@ -76,7 +76,7 @@ func testConfinement(t *testing.T, s *suite) {
 	id := s.start(t, spec)
 	_, out, _ := s.exec(t, id, "read", "/proc/1/status")
 	fields := map[string]string{}
-	for _, line := range strings.Split(out, "\n") {
+	for line := range strings.SplitSeq(out, "\n") {
 		k, v, _ := strings.Cut(line, ":")
 		fields[k] = strings.TrimSpace(v)
 	}

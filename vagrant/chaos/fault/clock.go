@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 )
 
@@ -14,9 +15,9 @@ const ClockFile = "clock"
 
 func (m Machine) clock(active []Fault) error {
 	path := filepath.Join(m.Dir, ClockFile)
-	for i := len(active) - 1; i >= 0; i-- {
-		if active[i].Kind == Clock {
-			if err := os.WriteFile(path+".new", []byte(strconv.FormatInt(int64(active[i].Offset), 10)), 0o600); err != nil {
+	for _, a := range slices.Backward(active) {
+		if a.Kind == Clock {
+			if err := os.WriteFile(path+".new", []byte(strconv.FormatInt(int64(a.Offset), 10)), 0o600); err != nil {
 				return err
 			}
 			return os.Rename(path+".new", path)

@@ -178,7 +178,7 @@ func (m Machine) rate(active []Fault) error {
 		return m.noQueue(link)
 	}
 	const burst = 16 << 10
-	q := &netlink.Tbf{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: link.Attrs().Index, Handle: netlink.MakeHandle(queueHandle, 0), Parent: netlink.HANDLE_ROOT},
+	q := &netlink.Tbf{LinkIndex: link.Attrs().Index, Handle: netlink.MakeHandle(queueHandle, 0), Parent: netlink.HANDLE_ROOT,
 		Rate: rate, Limit: uint32(float64(rate)*queueTime.Seconds()) + burst, Buffer: uint32(float64(burst) / float64(rate) * 1e6 * ticks)}
 	if err := netlink.QdiscReplace(q); err != nil {
 		return fmt.Errorf("queue of %s: %w: the kernel needs the TBF qdisc", m.Link, err)

@@ -44,15 +44,15 @@ func mount(root, point string, d *disk) (*fuse.Server, error) {
 	data := &fs.LoopbackRoot{Path: root, Dev: uint64(st.Dev),
 		//lint:ignore SA1019 its successor would copy a node that is in use
 		NewNode: func(data *fs.LoopbackRoot, _ *fs.Inode, _ string, _ *syscall.Stat_t) fs.InodeEmbedder {
-			return &node{LoopbackNode: fs.LoopbackNode{RootData: data}, disk: d}
+			return &node{RootData: data, disk: d}
 		}}
-	top := &node{LoopbackNode: fs.LoopbackNode{RootData: data}, disk: d}
+	top := &node{RootData: data, disk: d}
 	data.RootNode = top
 	t := attrTime
 	server, err := fs.Mount(point, top, &fs.Options{AttrTimeout: &t, EntryTimeout: &t, NullPermissions: true,
-		MountOptions: fuse.MountOptions{AllowOther: true, Options: []string{"default_permissions"}, FsName: "lying", Name: "lying",
-			MaxWrite: 1 << 20, DirectMountStrict: true, DirectMountFlags: unix.MS_NOSUID | unix.MS_NODEV, DisableXAttrs: true,
-			DisableSplice: true}}) // the largest reads do not fit a pipe, and go-fuse would log each
+		AllowOther: true, Options: []string{"default_permissions"}, FsName: "lying", Name: "lying",
+		MaxWrite: 1 << 20, DirectMountStrict: true, DirectMountFlags: unix.MS_NOSUID | unix.MS_NODEV, DisableXAttrs: true,
+		DisableSplice: true}) // the largest reads do not fit a pipe, and go-fuse would log each
 	if err != nil {
 		return nil, fmt.Errorf("lying disk at %s: %w: the kernel needs FUSE", point, err)
 	}
