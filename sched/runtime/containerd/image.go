@@ -9,9 +9,11 @@ import (
 	"net/http"
 	"sort"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/containerd/callscreen"
 	"github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/core/diff"
 	"github.com/containerd/containerd/v2/core/images"
@@ -37,8 +39,12 @@ func (r *Runtime) Pull(ctx context.Context, ref string, opts runtime.PullOptions
 	}
 	ctx = r.ctx(ctx)
 	meter := &meter{report: opts.Progress}
+	public, err := publicTransport()
+	if err != nil {
+		return runtime.Image{}, pullError(err, ref)
+	}
 	img, err := r.client.Pull(ctx, name.String(),
-		client.WithResolver(resolver(name, opts, meter)),
+		client.WithResolver(resolver(name, opts, public, meter)),
 		client.WithPullUnpack, client.WithUnpackOpts([]client.UnpackOpt{syncLayers}), client.WithPullSnapshotter(r.snapshotter),
 		client.WithImageHandlerWrapper(meter.wrap))
 	if err != nil {
@@ -48,8 +54,19 @@ func (r *Runtime) Pull(ctx context.Context, ref string, opts runtime.PullOptions
 	return r.describe(ctx, img)
 }
 
-func resolver(name runtime.Ref, opts runtime.PullOptions, m *meter) remotes.Resolver {
-	return docker.NewResolver(docker.ResolverOptions{Hosts: func(string) ([]docker.RegistryHost, error) {
+// publicTransport speaks only HTTPS, and only to public addresses. It is for the URLs of foreign layers, which the author
+// of an image chooses (docs/destination-policy.md of containerd).
+var publicTransport = sync.OnceValues(func() (http.RoundTripper, error) {
+	policy, err := callscreen.New(callscreen.WithDialer(&net.Dialer{Timeout: 30 * time.Second}))
+	if err != nil {
+		return nil, err
+	}
+	return policy.Wrap(docker.DefaultHTTPTransport(nil))
+})
+
+func resolver(name runtime.Ref, opts runtime.PullOptions, public http.RoundTripper, m *meter) remotes.Resolver {
+	foreign := &http.Client{Transport: countingTransport{public, m}}
+	return docker.NewResolver(docker.ResolverOptions{DescriptorURLClient: foreign, Hosts: func(string) ([]docker.RegistryHost, error) {
 		host := name.Host
 		switch {
 		case opts.Endpoint != "":

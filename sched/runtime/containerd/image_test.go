@@ -3,10 +3,17 @@ package containerd
 import (
 	"bytes"
 	"cmp"
+	"encoding/json"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strconv"
+	"sync/atomic"
 	"testing"
+
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"appliance/raft/needs"
 	"appliance/sched/runtime"
@@ -81,6 +88,31 @@ func TestPullThroughEndpoint(t *testing.T) {
 	}
 	if imgs, err := rt.Images(t.Context()); err != nil || len(imgs) != 0 {
 		t.Errorf("%+v, %v", imgs, err)
+	}
+}
+
+// The URLs of a layer are chosen by the author of the image. They must not let it send requests from the node to its own
+// services, or to those of its network.
+func TestLayersNameNoPrivateAddresses(t *testing.T) {
+	var connections atomic.Int64
+	private := httptest.NewUnstartedServer(http.NotFoundHandler())
+	private.Config.ConnState = func(net.Conn, http.ConnState) { connections.Add(1) }
+	private.Start()
+	defer private.Close()
+	_, port, _ := net.SplitHostPort(private.Listener.Addr().String())
+	blobs := runtimetest.Image(t)
+	var manifest ocispec.Manifest
+	if err := json.Unmarshal(blobs.Manifest, &manifest); err != nil {
+		t.Fatal(err)
+	}
+	manifest.Layers[0].URLs = []string{private.URL + "/layer", "https://127.0.0.1:" + port + "/layer", "https://localhost:" + port + "/layer"}
+	blobs.Manifest, _ = json.Marshal(manifest)
+	host, _ := runtimetest.Registry(t, blobs, "team/app")
+	if _, err := openEmpty(t).Pull(t.Context(), host+"/team/app:v1", runtime.PullOptions{}); err != nil {
+		t.Error("the registry has the layer, but:", err)
+	}
+	if connections.Load() != 0 {
+		t.Error("the pull has connected to a private address")
 	}
 }
 
