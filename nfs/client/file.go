@@ -292,6 +292,9 @@ func (c *Client) closeState(by Caller, s *openState) error {
 	if err != syscall.EINTR {
 		c.forget(s)
 	}
+	if err == proto.ErrStale { // an earlier try has freed the removed file, and its reply was lost in a restart
+		return nil
+	}
 	return c.abandon(s, err)
 }
 

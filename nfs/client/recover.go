@@ -232,7 +232,9 @@ func (c *Client) reclaimOpen(s *openState) error {
 	}
 	if err != nil {
 		s.lost.Store(true)
-		c.cfg.Log.Error("open file lost in a restart of the server", "err", err)
+		if !s.closing.Load() {
+			c.cfg.Log.Error("open file lost in a restart of the server", "err", err)
+		}
 	}
 	return nil
 }

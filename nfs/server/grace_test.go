@@ -470,6 +470,27 @@ func TestDeniedDowngradeKeepsTheWriteLock(t *testing.T) {
 	})
 }
 
+// The last close of a removed file frees it. The retry after a crash finds no file, which is what it asks for.
+func TestCloseOfARemovedFileCanBeRepeated(t *testing.T) {
+	for _, locked := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newTimelessRig(t)
+			a, b := r.host("a"), r.host("b")
+			f, other := r.file(a.Client, "f"), r.file(b.Client, "other")
+			if locked {
+				must(t, f.Lock(never, "o", whole))
+			}
+			must(t, a.Remove(never, nil, "f"))
+			closed := a.withoutReply(func() error { return f.Close(never) })
+			must(t, errors.Join(other.Write(never, 0, []byte("makes the log durable")), other.Commit(never)))
+			r.crash()
+			if err := <-closed; err != nil {
+				t.Errorf("with a lock %v: %v", locked, err)
+			}
+		})
+	}
+}
+
 // A job ends while its host resumes the delegation. Nobody waits, so its changes are not given up.
 func TestLastUserMayFinishItsRecovery(t *testing.T) {
 	alone(t, func(r *rig, a *host) {
