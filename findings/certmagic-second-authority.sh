@@ -16,7 +16,7 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
+go 1.27
 require github.com/caddyserver/certmagic v0.25.6
 MOD
 cat >main.go <<'GO'

@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/restic/chunker v0.5.0, a source that reports that it was cut short.
+# github.com/restic/chunker v0.6.0, a source that reports that it was cut short.
 #
 # Expected: Next returns the error of its reader, as its documentation says.
 # Seen:     it does so for every error but io.ErrUnexpectedEOF, which archive/tar, gzip
@@ -12,7 +12,7 @@ dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 cd "$dir"
 export GOFLAGS=-mod=mod
-printf 'module finding\ngo 1.26\nrequire github.com/restic/chunker v0.5.0\n' >go.mod
+printf 'module finding\ngo 1.27\nrequire github.com/restic/chunker v0.6.0\n' >go.mod
 cat >main.go <<'GO'
 package main
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/compose-spec/compose-go/v2 v2.16.2, the loader of compose files.
+# github.com/compose-spec/compose-go/v2 v2.18.0, the loader of compose files.
 #
 # Expected: a variable has the text that the file has, as in a shell.
 # Seen:     what has no quotes is read as YAML's number, date or truth value and
@@ -13,8 +13,8 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
-require github.com/compose-spec/compose-go/v2 v2.16.2
+go 1.27
+require github.com/compose-spec/compose-go/v2 v2.18.0
 MOD
 cat >compose.yaml <<'YAML'
 name: shop

@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/compose-spec/compose-go/v2 v2.16.2, the loader of compose files.
+# github.com/compose-spec/compose-go/v2 v2.18.0, the loader of compose files.
 #
 # Expected: `v:/data` mounts the declared volume v at /data, as `db:/data` does.
 # Seen:     a name of one letter is read as a drive of Windows, also on Linux.
@@ -15,8 +15,8 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
-require github.com/compose-spec/compose-go/v2 v2.16.2
+go 1.27
+require github.com/compose-spec/compose-go/v2 v2.18.0
 MOD
 cat >main.go <<'GO'
 package main

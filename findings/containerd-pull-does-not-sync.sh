@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/containerd/containerd/v2 v2.4.2 with its overlayfs snapshotter on ext4
+# github.com/containerd/containerd/v2 v2.4.4 with its overlayfs snapshotter on ext4
 # (root, Linux with loop devices, e2fsprogs, python3).
 #
 # An image with a file of 5 bytes is imported; a pull unpacks in the same way. Then
@@ -19,8 +19,8 @@ trap 'stop; rm -rf "$dir"' EXIT
 cd "$dir"
 cat >go.mod <<'MOD'
 module finding
-go 1.26
-require github.com/containerd/containerd/v2 v2.4.2
+go 1.27
+require github.com/containerd/containerd/v2 v2.4.4
 MOD
 cmd=github.com/containerd/containerd/v2/cmd
 GOFLAGS=-mod=mod CGO_ENABLED=0 go build -trimpath -tags no_cri -o . $cmd/containerd $cmd/ctr 2>log || { cat log >&2; exit 1; }

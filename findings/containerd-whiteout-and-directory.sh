@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/containerd/containerd/v2 v2.4.2, pkg/archive with
+# github.com/containerd/containerd/v2 v2.4.4, pkg/archive with
 # OverlayConvertWhiteout, as its overlayfs snapshotter unpacks layers (root, Linux).
 #
 # A lower layer has d/old. The next layer deletes d and creates it again: it has
@@ -17,8 +17,8 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
-require github.com/containerd/containerd/v2 v2.4.2
+go 1.27
+require github.com/containerd/containerd/v2 v2.4.4
 MOD
 cat >main.go <<'GO'
 package main

@@ -15,7 +15,7 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
+go 1.27
 require github.com/moby/buildkit v0.26.2
 MOD
 cat >main.go <<'GO'

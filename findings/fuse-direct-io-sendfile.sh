@@ -10,7 +10,7 @@ dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 cd "$dir"
 export GOFLAGS=-mod=mod
-printf 'module finding\ngo 1.26\nrequire github.com/hanwen/go-fuse/v2 v2.12.1\n' >go.mod
+printf 'module finding\ngo 1.27\nrequire github.com/hanwen/go-fuse/v2 v2.12.1\n' >go.mod
 cat >main.go <<'GO'
 package main
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/distribution/reference v0.6.0, which reads image names for Docker,
+# github.com/distribution/reference v0.7.0, which reads image names for Docker,
 # containerd and others.
 #
 # Expected: MyOrg/app is refused, since names of repositories are lower case, as
@@ -17,8 +17,8 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
-require github.com/distribution/reference v0.6.0
+go 1.27
+require github.com/distribution/reference v0.7.0
 MOD
 cat >main.go <<'GO'
 package main

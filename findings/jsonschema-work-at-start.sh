@@ -15,7 +15,7 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
+go 1.27
 require github.com/santhosh-tekuri/jsonschema/v6 v6.0.2
 MOD
 cat >main.go <<'GO'

@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/hashicorp/memberlist v0.6.0, TransmitLimitedQueue.
+# github.com/hashicorp/memberlist v0.7.0, TransmitLimitedQueue.
 #
 # Expected: news of three subjects is queued, so three messages are sent.
 # Seen:     two. When the only message in the queue is replaced by a newer one
@@ -15,8 +15,8 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
-require github.com/hashicorp/memberlist v0.6.0
+go 1.27
+require github.com/hashicorp/memberlist v0.7.0
 MOD
 cat >main.go <<'GO'
 package main

@@ -16,7 +16,7 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
+go 1.27
 require github.com/hashicorp/go-memdb v1.3.5
 MOD
 cat >main.go <<'GO'

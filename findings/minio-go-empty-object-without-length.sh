@@ -13,7 +13,7 @@ dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 cd "$dir"
 export GOFLAGS=-mod=mod
-printf 'module finding\ngo 1.26\nrequire github.com/minio/minio-go/v7 v7.4.1\n' >go.mod
+printf 'module finding\ngo 1.27\nrequire github.com/minio/minio-go/v7 v7.4.1\n' >go.mod
 cat >main.go <<'GO'
 package main
 

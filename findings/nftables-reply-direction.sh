@@ -17,7 +17,7 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
+go 1.27
 require github.com/google/nftables v0.3.0
 MOD
 cat >main.go <<'GO'

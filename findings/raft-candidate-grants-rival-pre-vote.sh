@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/hashicorp/raft v1.7.3, a candidate.
+# github.com/hashicorp/raft v1.8.0, a candidate.
 #
 # Expected: a pre-vote tells whether the vote would be granted (Ongaro's thesis, section 9.6). A candidate has
 #           given its vote to itself, so it refuses both for its own term.
@@ -13,8 +13,8 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
-require github.com/hashicorp/raft v1.7.3
+go 1.27
+require github.com/hashicorp/raft v1.8.0
 MOD
 cat >main.go <<'GO'
 package main

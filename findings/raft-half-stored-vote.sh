@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/hashicorp/raft v1.7.3, a voter whose stable store refuses one write (also reported as its issue 661).
+# github.com/hashicorp/raft v1.8.0, a voter whose stable store refuses one write (also reported as its issue 661).
 #
 # Expected: a vote that could not be stored is no vote, and none goes to a candidate that lacks entries (Raft paper, 5.4.1).
 # Seen:     term and candidate of a vote are two writes. After only the first, the candidate of the previous vote counts as
@@ -12,8 +12,8 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
-require github.com/hashicorp/raft v1.7.3
+go 1.27
+require github.com/hashicorp/raft v1.8.0
 MOD
 cat >main.go <<'GO'
 package main

@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/hashicorp/raft v1.7.3, a follower.
+# github.com/hashicorp/raft v1.8.0, a follower.
 #
 # Expected: a snapshot up to entry 5 that arrives when the follower has applied
 #           10 entries changes nothing: it brings nothing new.
@@ -16,10 +16,10 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
+go 1.27
 require (
 	github.com/hashicorp/go-hclog v1.6.3
-	github.com/hashicorp/raft v1.7.3
+	github.com/hashicorp/raft v1.8.0
 )
 MOD
 cat >main.go <<'GO'

@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/hashicorp/raft v1.7.3, a follower with a monotonic log store, such as
+# github.com/hashicorp/raft v1.8.0, a follower with a monotonic log store, such as
 # github.com/hashicorp/raft-wal.
 #
 # Expected: after a snapshot up to entry 5 the follower accepts entry 6.
@@ -14,10 +14,10 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
+go 1.27
 require (
 	github.com/hashicorp/go-hclog v1.6.3
-	github.com/hashicorp/raft v1.7.3
+	github.com/hashicorp/raft v1.8.0
 )
 MOD
 cat >main.go <<'GO'

@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/hashicorp/raft v1.7.3, a leader whose log store refuses one write.
+# github.com/hashicorp/raft v1.8.0, a leader whose log store refuses one write.
 #
 # Expected: a server uses the latest configuration in its log (Raft paper, section 6).
 # Seen:     it also uses one whose entry it could not store. Other entries take that index, and it keeps the configuration
@@ -12,8 +12,8 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
-require github.com/hashicorp/raft v1.7.3
+go 1.27
+require github.com/hashicorp/raft v1.8.0
 MOD
 cat >main.go <<'GO'
 package main

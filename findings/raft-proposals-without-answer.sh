@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/hashicorp/raft v1.7.3, with BatchApplyCh.
+# github.com/hashicorp/raft v1.8.0, with BatchApplyCh.
 #
 # Expected: a proposal to a node that has stopped fails (ErrRaftShutdown).
 # Seen:     about half of them are put into a queue that nobody reads any more, and
@@ -13,10 +13,10 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
+go 1.27
 require (
 	github.com/hashicorp/go-hclog v1.6.3
-	github.com/hashicorp/raft v1.7.3
+	github.com/hashicorp/raft v1.8.0
 )
 MOD
 cat >main.go <<'GO'

@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/hashicorp/raft v1.7.3, replication to a follower that was unreachable.
+# github.com/hashicorp/raft v1.8.0, replication to a follower that was unreachable.
 #
 # Expected: a follower that answers heartbeats again gets the entries that it lacks.
 # Seen:     heartbeats and appends back off separately. The first resume within half a
@@ -14,10 +14,10 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
+go 1.27
 require (
 	github.com/hashicorp/go-hclog v1.6.3
-	github.com/hashicorp/raft v1.7.3
+	github.com/hashicorp/raft v1.8.0
 )
 MOD
 cat >main.go <<'GO'

@@ -1,5 +1,5 @@
 #!/bin/sh
-# github.com/hashicorp/raft v1.7.3 with its TCP transport, a follower whose stable store is slow once.
+# github.com/hashicorp/raft v1.8.0 with its TCP transport, a follower whose stable store is slow once.
 #
 # Expected: the term of a server only rises (Raft paper, figure 2).
 # Seen:     a heartbeat stores its term beside the main loop. If that votes in a later term meanwhile, the server ends up in
@@ -12,8 +12,8 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
-require github.com/hashicorp/raft v1.7.3
+go 1.27
+require github.com/hashicorp/raft v1.8.0
 MOD
 cat >main.go <<'GO'
 package main

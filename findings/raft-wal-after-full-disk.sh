@@ -13,7 +13,7 @@ cd "$dir"
 export GOFLAGS=-mod=mod
 cat >go.mod <<'MOD'
 module finding
-go 1.26
+go 1.27
 require (
 	github.com/hashicorp/go-hclog v1.6.3
 	github.com/hashicorp/raft v1.7.3

@@ -2,6 +2,7 @@
 # versitygw 1.8.0, an S3 server, answers a request with an unknown access key with status 404 if it has only its root
 # account. Amazon's list of S3 errors has 403 InvalidAccessKeyId for that. A client that takes 404 for a missing object
 # reports existing ones as missing, and their removal as done. A wrong secret gets the expected 403.
+# Version 1.12.0 answers both with 403.
 #
 # Output seen:
 #   user:secret 200

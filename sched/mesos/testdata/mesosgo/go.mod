@@ -3,7 +3,7 @@
 // client's old dependencies do not reach the product.
 module appliance/sched/mesos/testdata/mesosgo
 
-go 1.26
+go 1.27
 
 require (
 	github.com/mesos/mesos-go v0.0.11
