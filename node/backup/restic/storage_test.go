@@ -118,7 +118,12 @@ func testStorage(t *testing.T, s Storage, _ string) {
 // See findings/versitygw-unknown-key-is-404.sh.
 func TestWrongKeysOfS3AreNoMissingFile(t *testing.T) {
 	address := restictest.S3(t)
-	for _, keys := range []S3Keys{{ID: "unknown", Secret: restictest.S3Secret}, {ID: restictest.S3ID, Secret: "wrong"}} {
+	older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { // as versitygw 1.8.0
+		http.Error(w, "<Error><Code>XAdminUserNotFound</Code></Error>", http.StatusNotFound)
+	}))
+	defer older.Close()
+	for keys, address := range map[S3Keys]string{{ID: "unknown", Secret: restictest.S3Secret}: address, {ID: restictest.S3ID, Secret: "wrong"}: address,
+		{ID: "unknown to the older one", Secret: restictest.S3Secret, Region: "here"}: "s3:" + older.URL + "/bucket"} {
 		s, err := S3(address, &keys)
 		if err != nil {
 			t.Fatal(err)
