@@ -288,6 +288,6 @@ func (n *Node) gone(ctx context.Context, addr string) bool {
 // campaign makes this node a candidate at once. As after a transfer of leadership, the others vote although they still
 // know a leader. A candidate that lacks entries is refused as always.
 func (t *transport) campaign(id hraft.ServerID, addr hraft.ServerAddress) error {
-	return t.TimeoutNow(id, addr, &hraft.TimeoutNowRequest{
-		ProtocolVersion: hraft.ProtocolVersionMax, ID: []byte(id), Addr: t.EncodePeer(id, addr)}, &hraft.TimeoutNowResponse{})
+	req := &hraft.TimeoutNowRequest{ProtocolVersion: hraft.ProtocolVersionMax, ID: []byte(id), Addr: t.EncodePeer(id, addr)}
+	return t.TimeoutNow(id, addr, req, &hraft.TimeoutNowResponse{})
 }

@@ -165,8 +165,7 @@ func (n *Node) successor(ctx context.Context, fast bool) (Server, error) {
 // does not need this node's raft, which may hang in a write, and cannot leave it refusing proposals (hashicorp/raft issue
 // 696). The price is that pending proposals are retried at the new leader.
 func (n *Node) requestElection(ctx context.Context, to Server) error {
-	req := &hraft.TimeoutNowRequest{
-		ProtocolVersion: hraft.ProtocolVersionMax, ID: []byte(n.conf.ID), Addr: []byte(n.conf.Addr)}
+	req := &hraft.TimeoutNowRequest{ProtocolVersion: hraft.ProtocolVersionMax, ID: []byte(n.conf.ID), Addr: []byte(n.conf.Addr)}
 	var resp hraft.TimeoutNowResponse
 	n.renewPace(ctx)
 	ctx, cancel := context.WithTimeout(ctx, n.contact.pace.get()*electedTimeout)

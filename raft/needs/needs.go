@@ -49,7 +49,7 @@ func Tool(t testing.TB, name, pkg string) string {
 // nodeMajor is the oldest release of Node.js that tests use.
 const nodeMajor = 26
 
-// Node requires Node.js and returns the path of its program, without links. Debian's is too old, so "make test-deps" does
+// Node requires Node.js and returns the path of its program, not of a symbolic link. Debian's is too old, so "make test-deps" does
 // not install it.
 func Node(t testing.TB) string {
 	t.Helper()

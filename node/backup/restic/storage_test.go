@@ -122,9 +122,12 @@ func TestWrongKeysOfS3AreNoMissingFile(t *testing.T) {
 		http.Error(w, "<Error><Code>XAdminUserNotFound</Code></Error>", http.StatusNotFound)
 	}))
 	defer older.Close()
-	for keys, address := range map[S3Keys]string{{ID: "unknown", Secret: restictest.S3Secret}: address, {ID: restictest.S3ID, Secret: "wrong"}: address,
-		{ID: "unknown to the older one", Secret: restictest.S3Secret, Region: "here"}: "s3:" + older.URL + "/bucket"} {
-		s, err := S3(address, &keys)
+	for keys, server := range map[S3Keys]string{
+		{ID: "unknown", Secret: restictest.S3Secret}:                                  address,
+		{ID: restictest.S3ID, Secret: "wrong"}:                                        address,
+		{ID: "unknown to the older one", Secret: restictest.S3Secret, Region: "here"}: "s3:" + older.URL + "/bucket",
+	} {
+		s, err := S3(server, &keys)
 		if err != nil {
 			t.Fatal(err)
 		}
