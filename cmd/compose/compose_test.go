@@ -417,6 +417,22 @@ secrets: {unset: {environment: UNSET_SECRET}}
 	}
 }
 
+func TestResourcesOfAcceptedHooksAreUnused(t *testing.T) {
+	_, p := convert(t, `
+x-appliance: {accept: [pre_start]}
+services:
+  web:
+    image: web
+    pre_start: [{command: [migrate], networks: [back], volumes: ["share:/data"], secrets: [unset]}]
+networks: {back: {internal: true}}
+volumes: {share: {driver: other}}
+secrets: {unset: {environment: UNSET_SECRET}}
+`)
+	if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "pre_start has no effect") {
+		t.Errorf("%q", p.Warnings)
+	}
+}
+
 func TestRefusalsCanBeAccepted(t *testing.T) {
 	_, p := convert(t, `
 x-appliance: {accept: [networks.internal]}

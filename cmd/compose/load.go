@@ -94,7 +94,11 @@ func Load(ctx context.Context, o Options) (*Loaded, error) {
 	if err != nil {
 		return nil, invalid(o.Files[0], files.original(err))
 	}
-	out.Jobs = nil // they do not run, so they need no resources
+	out.Jobs = nil // they and hooks do not run, so they need no resources
+	for name, s := range out.Services {
+		s.PreStart = nil
+		out.Services[name] = s
+	}
 	out.Project = out.WithoutUnnecessaryResources()
 	out.Findings = slices.DeleteFunc(out.Findings, func(f Finding) bool {
 		return f.Name != "" && !out.uses(f.Section, f.Name)
