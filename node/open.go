@@ -270,8 +270,7 @@ func (n *Node) blobMasters() []peer.Master {
 
 // cannotServe implements volumes.Config.Lost. A master that has left still answers, until it deletes its data.
 func (n *Node) cannotServe(node string) bool {
-	row := state.Nodes.Get(n.store.Snapshot(), node)
-	return row != nil && row.Status == model.NodeLeft || !n.members.Answers(node) || n.checkup.Outdated(node) != ""
+	return state.HasLeft(n.store.Snapshot(), node) || !n.members.Answers(node) || n.checkup.Outdated(node) != ""
 }
 
 // openVolumes serves volumes to other nodes, and mounts those that this node's tasks use.

@@ -96,7 +96,7 @@ func newMaster(t *testing.T, name string) *master {
 	blobs, err := blob.New(cfg.Dir("blobs"), blob.Options{Log: log})
 	fail(err)
 	images := peer.New(peer.Config{Store: blobs, Client: http.DefaultClient, Masters: func() []peer.Master { return []peer.Master{{URL: "https://self", Self: true}} }})
-	m.Service = &Service{Config{Store: m.Cluster.Store, Proposer: m.Cluster, Sync: sync, Term: func() uint64 { return 1 }, Version: "test",
+	m.Service = &Service{Config{Node: cfg.ID, Store: m.Cluster.Store, Proposer: m.Cluster, Sync: sync, Term: func() uint64 { return 1 }, Version: "test",
 		Keys: keeper.Secrets, Images: images, Received: blobs, Volumes: shared, Log: log,
 		GivenUp: func(*state.Snapshot, ref.Digest) bool { return false }}}
 	return m

@@ -257,6 +257,10 @@ func (r *reader) cluster(ctx context.Context, out *Restored) error {
 	if err = r.reseal(ctx); !allKeys && errors.Is(err, fs.ErrNotExist) { // the result names the key
 		err = nil
 	}
+	if len(out.Volumes) > 0 && state.HasLeft(r.Store.Snapshot(), r.Node) { // its check for only copies came before the entry
+		return model.Errorf(model.CodeConflict, "the cluster was restored, but its volumes will be lost").Because("this master has their only copies, and has left the cluster at the same moment").
+			Try("restore into a new cluster: appliance init, then %s", Selection{ID: out.ID, Without: r.what.Without, Salvage: r.what.Salvage}.command(r.place))
+	}
 	// Parts that were here for more than an hour before the state named them may be gone.
 	if err := errors.Join(err, r.images(ctx, out)); err != nil {
 		return model.Errorf(model.CodeUnavailable, "the cluster was restored, but not completely").Because("%v", err).Try("see what is missing: appliance doctor")
@@ -517,6 +521,10 @@ func (r *reader) commit(ctx context.Context, head archive.Header, then *state.St
 	}()
 	if err := command.PrepareRestore(ctx, r.Proposer, id, head, then, true, time.Now().UTC()); err != nil {
 		return false, err
+	}
+	if state.HasLeft(r.Store.Snapshot(), r.Node) {
+		return false, model.Errorf(model.CodeConflict, "the cluster was not restored, and nothing has changed").Because("this master has left the cluster").
+			Try("repeat the command on another master")
 	}
 	level := command.ClusterLevel(r.Store.Snapshot())
 	all := []command.Command{&command.EndRestore{ID: id, Commit: true, At: time.Now().UTC(), Foreign: true,

@@ -389,6 +389,32 @@ func TestRestoreThatIsRefusedAtItsEndLeavesNoVolume(t *testing.T) {
 	}
 }
 
+// A master that leaves deletes its data. Its entry is refused only for the volumes that the state has by then.
+func TestRestoreFailsOnAMasterThatHasLeft(t *testing.T) {
+	at := Place{Repository: t.TempDir(), Password: "correct horse"}
+	lost := newMaster(t, "lost")
+	lost.volume(t, "shop", "first")
+	lost.create(t, at, 0)
+	for _, early := range []bool{true, false} {
+		next := newMaster(t, "next")
+		leave := func() { next.Must(&command.SetNodeStatus{Node: next.Service.Node, Status: model.NodeLeft}) }
+		next.Proposer = proposeFunc(func(ctx context.Context, c command.Command) (command.Result, error) {
+			if _, last := c.(*command.Batch); last {
+				leave()
+			}
+			return next.Cluster.Propose(ctx, c)
+		})
+		_, err := next.Restore(t.Context(), at, Selection{}, func(doing string) {
+			if early && doing == "restoring volume shop" {
+				leave()
+			}
+		})
+		if empty := command.CheckEmpty(next.Cluster.Store.Snapshot()) == nil; model.CodeOf(err) != model.CodeConflict || empty != early {
+			t.Errorf("early %t: %v; the cluster is empty: %t", early, err, empty)
+		}
+	}
+}
+
 // Only another restore would delete the pieces of the state.
 func TestRestoreThatFailsLeavesNoStagedState(t *testing.T) {
 	at := Place{Repository: t.TempDir(), Password: "correct horse"}

@@ -166,7 +166,7 @@ func (v *Service) duplicate(ctx context.Context, source *model.Volume, to string
 // install adds a new volume to the state, in place of old unless that is nil. After an
 // error, unsure means that the state may have it nevertheless, so that its data must stay.
 func (v *Service) install(ctx context.Context, made model.Volume, old *model.Volume) (unsure bool, err error) {
-	if v.hasLeft() {
+	if state.HasLeft(v.Store.Snapshot(), v.Node.ID) {
 		return false, model.Errorf(model.CodeConflict, "volume %s was not made, and nothing has changed", made.Name).Because("this master has left the cluster").
 			Try("repeat the command on another master")
 	}
@@ -188,17 +188,11 @@ func (v *Service) install(ctx context.Context, made model.Volume, old *model.Vol
 	if now := state.Volumes.Get(v.Store.Snapshot(), made.Name); now == nil || now.Identity() != made.Identity() {
 		return false, cmp.Or[error](res.Refusal(), taken(made.Name))
 	}
-	if v.hasLeft() { // its check for only copies may have come before the entry
+	if state.HasLeft(v.Store.Snapshot(), v.Node.ID) { // its check for only copies may have come before the entry
 		return true, model.Errorf(model.CodeConflict, "volume %s will be lost", made.Name).Because("this master has its only copy, and has left the cluster at the same moment").
 			Try("on another master, delete it and repeat the command: appliance volumes rm %s", made.Name)
 	}
 	return false, nil // also if the old one was deleted a moment before
-}
-
-// hasLeft reports whether this master has left the cluster. It deletes its data then.
-func (v *Service) hasLeft() bool {
-	self := state.Nodes.Get(v.Store.Snapshot(), v.Node.ID)
-	return self != nil && self.Status == model.NodeLeft
 }
 
 func taken(name string) *model.Error {

@@ -22,6 +22,12 @@ func OnlyCopies(snap *Snapshot, node string, counts func(node string) bool) (nam
 	return names
 }
 
+// HasLeft reports whether a node has left the cluster; it deletes its data then. It is false for a node that is not known.
+func HasLeft(snap *Snapshot, node string) bool {
+	n := Nodes.Get(snap, node)
+	return n != nil && n.Status == model.NodeLeft
+}
+
 // HasOtherMaster reports whether the cluster has a master besides a node, which has not left.
 func HasOtherMaster(snap *Snapshot, node string) bool {
 	for n := range Masters(snap) {
