@@ -94,7 +94,7 @@ func Load(ctx context.Context, o Options) (*Loaded, error) {
 	if err != nil {
 		return nil, invalid(o.Files[0], files.original(err))
 	}
-	out.Jobs = nil // they and hooks do not run, so they need no resources
+	out.Jobs = nil // jobs and hooks do not run, so they need no resources
 	for name, s := range out.Services {
 		s.PreStart = nil
 		out.Services[name] = s
