@@ -106,10 +106,7 @@ func (m *matcher) advise(all []model.Refusal) (cause, fix string) {
 			return nearest.Detail, "let it run apps again; on " + m.Idle + ": appliance set --role master,agent"
 		}
 		if len(m.Pins) > 0 && m.Held == "" {
-			if o := m.offer(m.Pins[0].Primary); o != nil && o.Node.Status == model.NodeReady && o.Node.Drain {
-				return nearest.Detail, "end the drain: appliance drain " + o.Node.Name + " --off"
-			}
-			return nearest.Detail, "bring that node back; if its disk is lost, remove the node, and begin with an empty volume: appliance volumes rm " + m.Pins[0].Name
+			return nearest.Detail, m.adviseLocal(m.Pins[0])
 		}
 		if m.Held != "" {
 			return nearest.Detail, "wait for that one; to see its state: appliance ps"
@@ -122,6 +119,19 @@ func (m *matcher) advise(all []model.Refusal) (cause, fix string) {
 		return nearest.Detail, "deploy a release that works; to see the errors: appliance why " + m.App.ID
 	}
 	return m.adviseAmount(nearest.Code, count)
+}
+
+// adviseLocal returns the fix for a task that cannot run on the node of its local volume.
+func (m *matcher) adviseLocal(v *model.Volume) string {
+	empty := "begin with an empty volume: appliance volumes rm " + v.Name
+	switch o := m.offer(v.Primary); {
+	case o == nil || o.Node.Status == model.NodeLeft:
+		return empty
+	case o.Node.Status == model.NodeReady && o.Node.Drain:
+		return "end the drain: appliance drain " + o.Node.Name + " --off"
+	default:
+		return "bring that node back; if its disk is lost: appliance nodes rm " + o.Node.Name + "; then " + empty
+	}
 }
 
 func (m *matcher) adviseEnvironment(r model.Refusal) (cause, fix string) {

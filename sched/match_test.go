@@ -294,11 +294,20 @@ func TestTasksRunWhereTheirLocalVolumesAre(t *testing.T) {
 	}
 }
 
-// The advice for a node that is away would give the data up.
-func TestLocalVolumeOnADrainedNode(t *testing.T) {
-	drained, tasks := agent("b", 9), queue(model.AppSpec{}, 1)
-	drained.Node.Drain, tasks[0].Pins = true, []*model.Volume{{Name: "v", Primary: "b", Local: true}}
-	if e := Explain(tasks, []Offer{agent("a", 9), drained}, now); e == nil || e.Fix != "end the drain: appliance drain b --off" {
-		t.Errorf("%+v", e)
+// The advice for a node that is away would give up the data of a drained one, and is impossible for one that was removed.
+func TestAdviceForLocalVolumes(t *testing.T) {
+	drained, down := agent("drained", 9), agent("down", 9)
+	drained.Node.Drain, down.Node.Status = true, model.NodeDown
+	const empty = "begin with an empty volume: appliance volumes rm v"
+	for node, want := range map[string]string{
+		"drained": "end the drain: appliance drain drained --off",
+		"down":    "bring that node back; if its disk is lost: appliance nodes rm down; then " + empty,
+		"removed": empty,
+	} {
+		tasks := queue(model.AppSpec{}, 1)
+		tasks[0].Pins = []*model.Volume{{Name: "v", Primary: node, Local: true}}
+		if e := Explain(tasks, []Offer{agent("a", 9), drained, down}, now); e == nil || e.Fix != want {
+			t.Errorf("%s: %+v", node, e)
+		}
 	}
 }

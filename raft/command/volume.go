@@ -220,9 +220,23 @@ func CheckUnmounted(s *state.Snapshot, volume string) *model.Error {
 	}
 	err := model.Errorf(model.CodeConflict, "volume %s is in use", volume)
 	if i := slices.IndexFunc(tasks, func(t *model.Task) bool { return !Leaving(s, t) }); i >= 0 {
+		if n := downNodeOf(s, volume); n != nil { // to stop the app would stop its other instances, too
+			return err.Because("task %s waits for it, on node %s, which is down", tasks[i].ID, n.Name).
+				Try("bring that node back; if its disk is lost, remove it first: appliance nodes rm %s", n.Name)
+		}
 		return err.Because("task %s mounts it", tasks[i].ID).Try("stop the app first; to keep its releases: appliance scale %s 0", tasks[i].App)
 	}
 	return err.Because("task %s mounts it, and is still stopping", tasks[0].ID).Try("try again when it has ended")
+}
+
+// downNodeOf returns the node of a local volume if that is down; otherwise nil.
+func downNodeOf(s *state.Snapshot, volume string) *model.Node {
+	if v := state.Volumes.Get(s, volume); v != nil && v.Local {
+		if n := state.Nodes.Get(s, v.Primary); n != nil && n.Status == model.NodeDown {
+			return n
+		}
+	}
+	return nil
 }
 
 // Leaving reports whether a task is stopping because its app was deleted or has no instances. Other tasks that stop may get

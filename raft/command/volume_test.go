@@ -2,6 +2,7 @@ package command
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"appliance/raft/model"
@@ -175,6 +176,9 @@ func TestLocalVolumeOfARemovedNodeIsReplaced(t *testing.T) {
 		do(&SetNodeStatus{Node: "n4", Status: model.NodeDown, At: noon})
 		if do(&DeleteVolume{Name: "db-0", At: noon}).Err == nil {
 			t.Error("it was removed while its node may return")
+		}
+		if err := CheckUnmounted(store.Snapshot(), "db-0"); err == nil || !strings.HasSuffix(err.Fix, "appliance nodes rm n4") {
+			t.Errorf("the advice: %+v", err)
 		}
 		if err := do(&RemoveNode{Node: "n4", At: noon}).Err; err != nil {
 			t.Fatal(err)
