@@ -313,7 +313,7 @@ func (a *app) leaveCmd() *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if risk != api.RiskLoseLocalData && risk != api.RiskLoseVolumes {
 				return model.Errorf(model.CodeDenied, "leaving deletes this machine's data").
-					Because("volumes that only this machine holds are lost").Try("to confirm: appliance leave --accept-risk=lose-local-data")
+					Because("its local volumes are lost, and all volumes if it is the only master").Try("to confirm: appliance leave --accept-risk=lose-local-data")
 			}
 			if os.Geteuid() != 0 {
 				return model.Errorf(model.CodeDenied, "only root can do that").Try("run the command with sudo")
