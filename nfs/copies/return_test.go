@@ -256,3 +256,31 @@ func TestGreetingBeginsALease(t *testing.T) {
 		t.Errorf("the lease has ended at %v", y.LeaseEnd())
 	}
 }
+
+// Otherwise it would count as complete, and serve zeros after the next failover.
+func TestCopyThatHasLostFilesIsMadeAgain(t *testing.T) {
+	c, v, p, ino := leadWith(t, func(c net.Conn) net.Conn { return c })
+	p.recording.Lock()
+	p.Record = c.record("a")
+	p.recording.Unlock()
+	data := bytes.Repeat([]byte("kept"), 10_000)
+	if _, err := v.Write(ino, 0, data, true, store.Origin{}); err != nil || v.Sync() != nil {
+		t.Fatal(err, v.Err())
+	}
+	c.lose("b")
+	c.running.Wait()
+	dir := filepath.Join(c.path("b"), "store")
+	if err := errors.Join(c.copies["b"].CloseWithin(time.Minute), os.RemoveAll(dir+"/data"), os.RemoveAll(dir+"/sums")); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := v.Create(store.Root, "g", store.Record{Kind: proto.Reg}); err != nil || v.Sync() != nil {
+		t.Fatal(err, v.Err())
+	}
+	c.heal("b")
+	c.complete(1)
+	p.Close()
+	c.running.Wait()
+	if !bytes.Equal(contents(t, c.copies["b"].Open(), []store.Ino{ino})[0], data) {
+		t.Error("the data differs")
+	}
+}

@@ -60,7 +60,10 @@ func (v *Volume) checkpoint(ctx context.Context) error {
 		return err
 	}
 	v.old.endAt(last)
-	return v.dropOldLog()
+	if err := v.dropOldLog(); err != nil {
+		return err
+	}
+	return v.files.inventory.save() // last, since it needs space
 }
 
 func writeSnapshot(dir string, table []byte) error {
@@ -135,6 +138,9 @@ func (v *Volume) load() error {
 	})
 	if err == nil {
 		err = v.files.settleEach(v.files.behind, true)
+	}
+	if err == nil {
+		err = v.files.takeInventory(t)
 	}
 	v.files.lostWith(t.lsn)
 	v.summedAt.Store(t.lsn)

@@ -199,6 +199,9 @@ func (v *Volume) Receive(frames []byte) (last uint64, apply func() error, err er
 		v.mu.Lock()
 		err := v.space.requireAbove(v.copyFloor(), grows, len(records))
 		v.mu.Unlock()
+		if err == errGone {
+			err = v.fail(err)
+		}
 		if err != nil {
 			return 0, nil, err
 		}

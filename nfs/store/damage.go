@@ -74,7 +74,7 @@ func (fs *files) damage(ino Ino, blocks ...uint64) Damage {
 	}
 	return Damage{fs.path(ino),
 		fmt.Sprintf("the checksum of its %d bytes at %s is wrong, or the disk cannot read them", sumBlock, strings.Join(at, ", ")),
-		fmt.Sprintf("write the file again from a backup (for its name, where the volume is mounted: find . -inum %d), or, to accept the present content, stop the node and remove %s", ino, fs.sumPath(ino))}
+		fmt.Sprintf("write the file again from a backup (for its name, where the volume is mounted: find . -inum %d), or, to accept the present content, stop the node and run truncate -s 0 %s", ino, fs.sumPath(ino))}
 }
 
 // check is read for those who read what no app has asked for. A block that the disk cannot read is damaged, and does

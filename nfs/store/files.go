@@ -39,7 +39,8 @@ type files struct {
 	log    *wal           // nil until it has been replayed
 	closed atomic.Bool    // no file is opened any more
 
-	unsummed struct{ files, pieces int } // whose checksums are not stored yet, see recount; guarded by mu
+	unsummed  struct{ files, pieces int } // whose checksums are not stored yet, see recount; guarded by mu
+	inventory inventory                   // empty until the log has been replayed
 
 	swept   bool // sweep has seen all files from before the start; guarded by mu, like highest
 	highest Ino  // then no inode with a higher number has a data file or a checksum file
@@ -78,7 +79,8 @@ type file struct {
 // newFiles returns the files of the volume in dir.
 func newFiles(dir string) *files {
 	return &files{dir: filepath.Join(dir, "data"), sumDir: filepath.Join(dir, sumsDir), byNo: map[Ino]*file{}, behind: map[Ino]*file{}, due: map[Ino]*file{},
-		isOpen: map[*file]bool{}, unsynced: map[string]bool{}, syncDir: durable.SyncDir}
+		isOpen: map[*file]bool{}, unsynced: map[string]bool{}, syncDir: durable.SyncDir,
+		inventory: inventory{path: filepath.Join(dir, inventoryName), inodes: map[Ino]bool{}}}
 }
 
 func (fs *files) path(ino Ino) string {
@@ -334,6 +336,7 @@ func (fs *files) remove(ino Ino) error {
 	defer fs.release(f)
 	f.once.Lock() // a checkpoint may be creating the checksum file
 	defer f.once.Unlock()
+	fs.inventory.remove(ino)
 	fs.mu.Lock()
 	f.freed = ino
 	fs.recount(f)

@@ -21,7 +21,11 @@ type space struct {
 	free    uint64 // at the last check, minus what has been allotted since
 	total   uint64
 	inode   float64 // bytes that one counts for, if they are limited
+	gone    bool    // dir was missing at the last check
 }
+
+// errGone stops a volume: what it logs would not be there after a restart.
+var errGone = errors.New("its directory is gone")
 
 // inodesPerFile are those of its data and its checksums.
 const inodesPerFile = 2
@@ -91,6 +95,9 @@ func (v *Volume) FreeForNewCopy() uint64 {
 // the client repeats the change there, and its app gets no error. Called with mu held.
 func (v *Volume) require(reserve, n uint64) error {
 	err := v.space.requireAbove(reserve, n, 1)
+	if err == errGone {
+		return v.fail(err)
+	}
 	if err != nil && v.space.free < min(exhausted, v.space.reserve/4) && v.wal.copied() {
 		return v.fail(errors.New("the disk is full"))
 	}
@@ -120,6 +127,9 @@ func (s *space) requireAbove(reserve, n uint64, records int) error {
 	if now := s.now(); now.Sub(s.checked) > spaceAge || s.free < reserve+16*want {
 		s.refresh(now)
 	}
+	if s.gone {
+		return errGone
+	}
 	if s.free < reserve+want {
 		return syscall.ENOSPC
 	}
@@ -129,7 +139,8 @@ func (s *space) requireAbove(reserve, n uint64, records int) error {
 
 func (s *space) refresh(now time.Time) {
 	var st syscall.Statfs_t
-	if syscall.Statfs(s.dir, &st) != nil {
+	err := syscall.Statfs(s.dir, &st)
+	if s.gone = err == syscall.ENOENT; err != nil {
 		s.free = 0
 		return
 	}

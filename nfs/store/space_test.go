@@ -445,3 +445,28 @@ func TestAllocationsAtOnceLeaveSpaceForOthers(t *testing.T) {
 		}
 	}
 }
+
+// A copy whose disk counts as full waits before it is made again, and people are told to free space.
+func TestMissingDirectoryIsNoFullDisk(t *testing.T) {
+	v, ino, _ := filled(t, t.TempDir())
+	defer v.Close()
+	y := copyOf(t, v)
+	defer y.Close()
+	put(t, v, ino, 0, []byte("more"))
+	remove := func(v *Volume) {
+		if err := os.Rename(v.dir, t.TempDir()+"/gone"); err != nil {
+			t.Fatal(err)
+		}
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		v.space.checked = time.Time{}
+	}
+	remove(y)
+	if err := ship(v, y); !errors.Is(err, errGone) || y.Err() == nil {
+		t.Error("copy:", err)
+	}
+	remove(v)
+	if _, err := v.Write(ino, 0, []byte("more"), true, Origin{}); !errors.Is(err, errGone) || v.Err() == nil {
+		t.Error("primary:", err)
+	}
+}

@@ -155,7 +155,7 @@ func (fs *files) sumFile(ino Ino, f *file) (*os.File, error) {
 }
 
 // openSums opens the checksum file of a data file; nil if there is none, and create is false or the inode freed.
-// Called with once held.
+// It is an error if the disk has lost it. Called with once held.
 func (fs *files) openSums(ino Ino, f *file, create bool) (*os.File, error) {
 	if fs.closed.Load() {
 		return nil, errClosed
@@ -164,13 +164,19 @@ func (fs *files) openSums(ino Ino, f *file, create bool) (*os.File, error) {
 	if !errors.Is(err, os.ErrNotExist) {
 		return s, err
 	}
+	if fs.inventory.has(ino) {
+		return nil, fs.lost(ino)
+	}
 	fs.mu.Lock()
 	f.sumless = !create || f.freed != 0
 	fs.mu.Unlock()
 	if f.sumless {
 		return nil, nil
 	}
-	return fs.create(ino, fs.sumPath(ino))
+	if s, err = fs.create(ino, fs.sumPath(ino)); err == nil {
+		fs.inventory.add(ino)
+	}
+	return s, err
 }
 
 // tempSums is openSums for temporary use: release closes the file unless it was open before. A
@@ -307,7 +313,7 @@ func (fs *files) storeRun(f *file, s *os.File, from uint64, n int) error {
 }
 
 // checkSumsLSN deletes the checksums at the start unless they are valid for the table's LSN. They stay if the file with their
-// LSN is damaged: no release leaves it like that, and without them no other damage would be found.
+// LSN is damaged, or missing beside an inventory: no release leaves it like that, and without them no other damage would be found.
 func (fs *files) checkSumsLSN(dir string, lsn uint64) error {
 	raw, err := os.ReadFile(filepath.Join(dir, sumsName))
 	damaged := len(raw) != len(sumsMagic)+8 || string(raw[:len(sumsMagic)]) != sumsMagic
@@ -316,6 +322,14 @@ func (fs *files) checkSumsLSN(dir string, lsn uint64) error {
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
+	}
+	if saved := fs.inventory.load(); len(saved) > 0 {
+		if err != nil {
+			return nil
+		}
+		if err := replaceFile(fs.inventory.path); err != nil { // first, or after a crash they would count as lost
+			return err
+		}
 	}
 	return os.RemoveAll(fs.sumDir)
 }

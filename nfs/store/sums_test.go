@@ -272,6 +272,7 @@ func TestChecksumsOutliveDamageOfTheirLSN(t *testing.T) {
 		"a bit": func(path string) error { flip(t, path, 3); return nil },
 		"zeros": func(path string) error { return os.WriteFile(path, make([]byte, len(sumsMagic)+8), 0o600) },
 		"empty": func(path string) error { return os.Truncate(path, 0) },
+		"gone":  os.Remove,
 	} {
 		v, ino, _ := filled(t, t.TempDir())
 		if err := errors.Join(v.Close(), damage(filepath.Join(v.dir, sumsName))); err != nil {
