@@ -404,13 +404,17 @@ func DataOf(part string) (ino Ino, off uint64, ok bool) {
 // FinishCopy must follow the last part of a copy that Receive shall continue. It makes all parts durable.
 func FinishCopy(dir string) error {
 	table, err := readSnapshot(dir)
-	if err == nil {
-		err = syncTree(dir)
-	}
 	if err != nil {
 		return err
 	}
-	return writeSumsLSN(dir, table.lsn)
+	fs := newFiles(dir)
+	if err := errors.Join(syncTree(dir), fs.takeInventory(table)); err != nil {
+		return err
+	}
+	if err := writeSumsLSN(dir, table.lsn); err != nil {
+		return err
+	}
+	return fs.inventory.save()
 }
 
 // FinishRestore makes the volume in dir complete: it replays the log, and forgets the clients and the

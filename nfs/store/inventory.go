@@ -18,7 +18,7 @@ const inventoryName = "inventory"
 
 // inventory is the set of inodes that have a checksum file. Without it, a file that the disk has lost together with its checksums
 // would look like one that is all holes. A checksum file is deleted only with its inode, whose number is not used again. So
-// an old inventory stays true, also after a release that does not know it. Safe for concurrent use.
+// an old inventory stays true, unless checksums were discarded under a release that does not know it. Safe for concurrent use.
 type inventory struct {
 	path string
 
@@ -41,7 +41,14 @@ func (in *inventory) load() map[Ino]bool {
 	return saved
 }
 
-// save must be called only at the end of a checkpoint, when all checksum files are durable.
+// isUnsaved reports whether the file lacks inodes.
+func (in *inventory) isUnsaved() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.unsaved
+}
+
+// save must be called only when all checksum files are durable, and no checkpoint adds one.
 func (in *inventory) save() error {
 	in.mu.Lock()
 	if !in.unsaved {
@@ -58,7 +65,7 @@ func (in *inventory) save() error {
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.unsaved = false // only checkpoints add inodes
+	in.unsaved = false
 	return nil
 }
 

@@ -33,7 +33,7 @@ func TestLostFilesAreNoHoles(t *testing.T) {
 		"new copy": func(t *testing.T, v *Volume, _ Ino) *Volume {
 			defer v.Close()
 			y := copyOf(t, v)
-			y.Close()
+			crash(y)
 			return y
 		},
 		"with a damaged inventory": func(t *testing.T, v *Volume, _ Ino) *Volume {
@@ -89,6 +89,37 @@ func TestFilesThatAreLostInUseStopTheVolume(t *testing.T) {
 			}
 			v.Close()
 		}
+	}
+}
+
+// A volume of an older release has none, and may never be written again.
+func TestUnusedVolumeGetsAnInventory(t *testing.T) {
+	v, _, _ := filled(t, t.TempDir())
+	if err := errors.Join(v.Close(), os.Remove(v.files.inventory.path)); err != nil {
+		t.Fatal(err)
+	}
+	v = open(t, v.dir, Options{})
+	defer v.Close()
+	for _, want := range []bool{true, false} {
+		if due := v.checkpointDue(2 * checkpointEvery); due != want {
+			t.Fatal("a checkpoint is due:", due)
+		}
+		if err := v.Checkpoint(); err != nil || len(v.files.inventory.load()) != 1 {
+			t.Fatal(v.files.inventory.load(), err)
+		}
+	}
+}
+
+// tar --sparse does not read a file without blocks.
+func TestLostFileHasABlock(t *testing.T) {
+	for loss, lose := range losses {
+		v, ino, _ := filled(t, t.TempDir())
+		resize(t, v, ino, MinSparse)
+		a, err := v.Attr(ino)
+		if err := errors.Join(err, lose(v.files, ino)); err != nil || v.Used(a) == 0 {
+			t.Errorf("without %s: %d bytes, %v", loss, v.Used(a), err)
+		}
+		v.Close()
 	}
 }
 

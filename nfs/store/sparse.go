@@ -39,7 +39,10 @@ func (fs *files) hasSums(ino Ino) bool {
 	recent := fs.byNo[ino] != nil && len(fs.byNo[ino].recent) > 0
 	fs.mu.Unlock()
 	var st syscall.Stat_t
-	return recent || syscall.Stat(fs.sumPath(ino), &st) == nil && st.Size > 0
+	if syscall.Stat(fs.sumPath(ino), &st) != nil {
+		return recent || fs.inventory.has(ino)
+	}
+	return recent || st.Size > 0
 }
 
 // Hole is a file that uses less disk space than its size.

@@ -12,6 +12,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+
+	"appliance/raft/durable"
 )
 
 // Each block of a data file has a checksum (CRC-32C). Every read, and every write of a part of a block, verifies it.
@@ -323,11 +325,11 @@ func (fs *files) checkSumsLSN(dir string, lsn uint64) error {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	if saved := fs.inventory.load(); len(saved) > 0 {
+	if _, none := os.Stat(fs.inventory.path); !errors.Is(none, os.ErrNotExist) {
 		if err != nil {
 			return nil
 		}
-		if err := replaceFile(fs.inventory.path); err != nil { // first, or after a crash they would count as lost
+		if err := errors.Join(os.Remove(fs.inventory.path), durable.SyncDir(dir)); err != nil { // first, or after a crash they would count as lost
 			return err
 		}
 	}

@@ -267,7 +267,8 @@ func (v *Volume) checkpointDue(since time.Duration) bool {
 	}
 	size := v.wal.size() + v.replayed.Load()
 	if size <= v.o.Checkpoint {
-		return size > 0 && (since > checkpointEvery || since > checkpointRetry && !v.hasRoomFor(size)) // it ends what is owed, too
+		changed := size > 0 || v.files.inventory.isUnsaved()
+		return changed && (since > checkpointEvery || since > checkpointRetry && !v.hasRoomFor(size)) // it ends what is owed, too
 	}
 	return since > checkpointPause || size > v.wal.limit || !v.hasRoomFor(v.wal.limit)
 }
