@@ -50,6 +50,7 @@ func TestCopiesFreeDiskSpaceButNoData(t *testing.T) {
 		put(t, v, ino, uint64(off), want[off:off+mib])
 	}
 	copied := copyOf(t, v)
+	defer copied.Close()
 	if _, err := v.Deallocate(ino, mib, 2*mib); err != nil {
 		t.Fatal(err)
 	}

@@ -29,6 +29,11 @@ func open(t testing.TB, dir string, o Options) *Volume {
 	if err != nil {
 		t.Fatal(err)
 	}
+	end := v.end
+	t.Cleanup(func() { // one that is left open would create files while its directory is removed
+		end()
+		<-v.stopped
+	})
 	return v
 }
 
