@@ -353,27 +353,36 @@ func (fs *files) remove(ino Ino) error {
 	return nil
 }
 
+// eachInode calls visit for each file below top, the directory of data files or of checksum files, until ctx ends.
+func eachInode(ctx context.Context, top string, visit func(Ino)) error {
+	for n := range fileDirs {
+		names, err := os.ReadDir(filepath.Join(top, fmt.Sprintf("%02x", n)))
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+		for _, name := range names {
+			if ctx.Err() != nil {
+				return nil
+			}
+			if ino, err := strconv.ParseUint(name.Name(), 10, 64); err == nil {
+				visit(Ino(ino))
+			}
+		}
+	}
+	return nil
+}
+
 // sweep calls drop with the inode of each data file and checksum file, until ctx ends. drop reports whether it has deleted
 // the files of that inode.
 func (fs *files) sweep(ctx context.Context, drop func(Ino) bool) error {
 	for _, top := range []string{fs.dir, fs.sumDir} {
-		dirs, err := os.ReadDir(top)
-		if err != nil && !errors.Is(err, os.ErrNotExist) {
+		err := eachInode(ctx, top, func(ino Ino) {
+			if !drop(ino) {
+				fs.noteFile(ino)
+			}
+		})
+		if err != nil || ctx.Err() != nil {
 			return err
-		}
-		for _, d := range dirs {
-			names, err := os.ReadDir(filepath.Join(top, d.Name()))
-			if err != nil {
-				return err
-			}
-			for _, n := range names {
-				if ctx.Err() != nil {
-					return nil
-				}
-				if ino, err := strconv.ParseUint(n.Name(), 10, 64); err == nil && !drop(Ino(ino)) {
-					fs.noteFile(Ino(ino))
-				}
-			}
 		}
 	}
 	fs.mu.Lock()

@@ -1,15 +1,13 @@
 package store
 
 import (
+	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
-	"strconv"
 	"sync"
 )
 
@@ -91,8 +89,8 @@ func (in *inventory) has(ino Ino) bool {
 // takeInventory fills the inventory from the directory, and fails if the saved one has more inodes of the table. It follows
 // the replay, which creates no checksum file, and frees the inodes of those that were deleted.
 func (fs *files) takeInventory(t *Table) error {
-	found, err := fs.withSums()
-	if err != nil {
+	found := map[Ino]bool{}
+	if err := eachInode(context.Background(), fs.sumDir, func(ino Ino) { found[ino] = true }); err != nil {
 		return err
 	}
 	saved, freed := fs.inventory.load(), func(ino Ino, _ bool) bool { return t.inodes[ino] == nil }
@@ -103,23 +101,6 @@ func (fs *files) takeInventory(t *Table) error {
 		return fs.lost(slices.Sorted(maps.Keys(saved))...)
 	}
 	return nil
-}
-
-// withSums returns the inodes whose checksum files are on the disk.
-func (fs *files) withSums() (map[Ino]bool, error) {
-	found := map[Ino]bool{}
-	for n := range Ino(fileDirs) {
-		names, err := os.ReadDir(filepath.Dir(fs.sumPath(n)))
-		if err != nil && !errors.Is(err, os.ErrNotExist) {
-			return nil, err
-		}
-		for _, name := range names {
-			if ino, err := strconv.ParseUint(name.Name(), 10, 64); err == nil {
-				found[Ino(ino)] = true
-			}
-		}
-	}
-	return found, nil
 }
 
 // lost returns the error for at least one inode whose checksum file is gone.
