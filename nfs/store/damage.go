@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,8 +15,9 @@ import (
 
 // Limits of Damaged. Further damage is reported when it is read again.
 const (
-	maxDamage       = 16 // files
-	maxDamageOfFile = 16 // blocks
+	maxDamage       = 16  // files
+	maxDamageOfFile = 16  // blocks
+	maxDamagePath   = 512 // characters of a file's path
 )
 
 // maxDamageLines limits what a volume logs about damage in a minute. A lost data file has 256 damaged blocks for each MiB.
@@ -74,7 +76,7 @@ func (fs *files) damage(ino Ino, blocks ...uint64) Damage {
 	}
 	return Damage{fs.path(ino),
 		fmt.Sprintf("the checksum of its %d bytes at %s is wrong, or the disk cannot read them", sumBlock, strings.Join(at, ", ")),
-		fmt.Sprintf("write the file again from a backup (for its name, where the volume is mounted: find . -inum %d), or, to accept the present content, stop the node and run truncate -s 0 %s", ino, fs.sumPath(ino))}
+		fmt.Sprintf("write the file again from a backup, or, to accept the present content, stop the node and run truncate -s 0 %s", fs.sumPath(ino))}
 }
 
 // check is read for those who read what no app has asked for. A block that the disk cannot read is damaged, and does
@@ -106,11 +108,26 @@ func (fs *files) remains(ino Ino, f *file, size, off uint64, buf []byte) error {
 
 // Damaged lists the files in which damaged blocks were found that are still damaged, and cannot be repaired.
 func (v *Volume) Damaged() (out []Damage) {
+	damaged := map[Ino][]uint64{}
 	for ino, f := range v.files.damagedFiles() {
 		if blocks := v.recheckDamage(ino, f); len(blocks) > 0 {
-			out = append(out, v.files.damage(ino, blocks...))
+			damaged[ino] = blocks
 		}
 		v.files.release(f)
+	}
+	if len(damaged) == 0 { // without waiting for the volume's lock
+		return nil
+	}
+	v.mu.RLock()
+	paths := v.damagePaths.find(v.t, maps.Keys(damaged))
+	v.mu.RUnlock()
+	for ino, blocks := range damaged {
+		d, which := v.files.damage(ino, blocks...), "a removed file that is still open"
+		if path, ok := paths[ino]; ok {
+			which = fmt.Sprintf("%.*q", maxDamagePath, path)
+		}
+		d.Why = fmt.Sprintf("it has the data of %s (inode %d), and %s", which, ino, d.Why)
+		out = append(out, d)
 	}
 	slices.SortFunc(out, func(a, b Damage) int { return strings.Compare(a.File, b.File) })
 	return out

@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"appliance/nfs/proto"
 )
 
 // blocksOf is Options.Others with one other copy.
@@ -93,14 +95,38 @@ func TestChangeOnACopyHidesNoDamage(t *testing.T) {
 }
 
 // Data files have only numbers, and after a scrub no app has had an error that names the file.
-func TestDamageSaysHowToFindTheFile(t *testing.T) {
+func TestDamageNamesTheFile(t *testing.T) {
 	v, ino, _ := filled(t, t.TempDir())
 	defer v.Close()
 	flip(t, v.files.path(ino), 1)
-	err := v.Scrub(t.Context(), 0)
-	if d := v.Damaged(); err != nil || len(d) != 1 || !strings.Contains(d[0].Fix, fmt.Sprintf("find . -inum %d)", ino)) {
-		t.Error(d, err)
+	after := func(_ uint64, err error) func(name string) {
+		return func(name string) {
+			t.Helper()
+			if d := v.Damaged(); err != nil || len(d) != 1 || !strings.Contains(d[0].Why, fmt.Sprintf(" %s (inode %d)", name, ino)) {
+				t.Fatalf("%v; reported is %v, not %s", err, d, name)
+			}
+		}
 	}
+	mkdir := func(in Ino, name string) Ino {
+		t.Helper()
+		a, _, err := v.Create(in, name, Record{Kind: proto.Dir})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return a.Ino
+	}
+	after(0, errors.Join(v.Pin(ino), v.Scrub(t.Context(), 0)))(`"/f"`)
+	dir := mkdir(Root, "dir")
+	after(v.Rename(Root, "f", dir, "two\nlines\xff", Origin{}))(`"/dir/two\nlines\xff"`)
+	_, err := v.Rename(Root, "dir", Root, "moved", Origin{})
+	create(t, v, "dir") // a file where the directory was
+	after(0, err)(`"/moved/two\nlines\xff"`)
+
+	long := strings.Repeat("x", 255)
+	deep := mkdir(mkdir(Root, long), long)
+	after(v.Link(ino, deep, "link", Origin{}))(`"/moved/two\nlines\xff"`)
+	after(v.Remove(dir, "two\nlines\xff", Origin{}))(`"/` + long + "/" + long + `"`)
+	after(v.Remove(deep, "link", Origin{}))("a removed file that is still open")
 }
 
 func TestDamagedChecksumIsMended(t *testing.T) {

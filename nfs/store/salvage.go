@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"iter"
 	"slices"
-	"strings"
 )
 
 // Salvage follows the parts of a backup of which some bytes cannot be read any more. It tells from the inode table which
@@ -84,30 +83,4 @@ func (s *Salvage) WereLost(part []byte) {
 func (s *Salvage) Lost() []byte { return s.lost }
 
 // Paths returns the files with lost blocks, with each path from the root of the volume that they had when the backup began.
-func (s *Salvage) Paths() iter.Seq2[Ino, string] {
-	return func(yield func(Ino, string) bool) {
-		type open struct {
-			name string
-			left []*DirEntry
-		}
-		for dirs := []open{{"", s.t.inodes[Root].dir.order}}; len(dirs) > 0; {
-			d := &dirs[len(dirs)-1]
-			if len(d.left) == 0 {
-				dirs = dirs[:len(dirs)-1]
-				continue
-			}
-			e := d.left[0]
-			if d.left = d.left[1:]; s.t.inodes[e.Ino].dir != nil {
-				dirs = append(dirs, open{e.Name, s.t.inodes[e.Ino].dir.order})
-			} else if s.damaged[e.Ino] {
-				var path strings.Builder
-				for _, d := range dirs {
-					path.WriteString(d.name + "/")
-				}
-				if !yield(e.Ino, path.String()+e.Name) {
-					return
-				}
-			}
-		}
-	}
-}
+func (s *Salvage) Paths() iter.Seq2[Ino, string] { return s.t.paths(s.damaged) }

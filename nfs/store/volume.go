@@ -75,6 +75,7 @@ type Volume struct {
 	summedAt    atomic.Uint64 // no block with a valid stored checksum has changed after this LSN
 	scrub       scrubState
 	damageLines damageLines
+	damagePaths pathCache
 
 	adopting sync.RWMutex  // read-locked while the log has records that are not in the table, see Receive
 	received atomic.Uint64 // bytes of disk space that these may need, in the log and in data files
