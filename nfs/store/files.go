@@ -83,8 +83,16 @@ func newFiles(dir string) *files {
 		inventory: inventory{path: filepath.Join(dir, inventoryName), inodes: map[Ino]bool{}}}
 }
 
-func (fs *files) path(ino Ino) string {
-	return filepath.Join(fs.dir, fmt.Sprintf("%02x", uint64(ino)%fileDirs), strconv.FormatUint(uint64(ino), 10))
+func (fs *files) path(ino Ino) string    { return inodePath(fs.dir, ino) }
+func (fs *files) sumPath(ino Ino) string { return inodePath(fs.sumDir, ino) }
+
+// inodePath returns the file of an inode below top, the directory of data files or of checksum files.
+func inodePath(top string, ino Ino) string {
+	return filepath.Join(inodeDir(top, ino), strconv.FormatUint(uint64(ino), 10))
+}
+
+func inodeDir(top string, ino Ino) string {
+	return filepath.Join(top, fmt.Sprintf("%02x", ino%fileDirs))
 }
 
 // acquire returns the file of an inode; the caller must release it.
@@ -353,10 +361,10 @@ func (fs *files) remove(ino Ino) error {
 	return nil
 }
 
-// eachInode calls visit for each file below top, the directory of data files or of checksum files, until ctx ends.
+// eachInode calls visit for each inodePath below top, until ctx ends.
 func eachInode(ctx context.Context, top string, visit func(Ino)) error {
-	for n := range fileDirs {
-		names, err := os.ReadDir(filepath.Join(top, fmt.Sprintf("%02x", n)))
+	for n := range Ino(fileDirs) {
+		names, err := os.ReadDir(inodeDir(top, n))
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}

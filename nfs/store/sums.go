@@ -4,14 +4,12 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"hash/crc32"
 	"io"
 	"math"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 
 	"appliance/raft/durable"
 )
@@ -216,10 +214,6 @@ func (fs *files) replaceStored(ino Ino, f *file, block uint64, sum uint32) error
 	return errors.Join(err, s.Sync())
 }
 
-func (fs *files) sumPath(ino Ino) string {
-	return filepath.Join(fs.sumDir, fmt.Sprintf("%02x", uint64(ino)%fileDirs), strconv.FormatUint(uint64(ino), 10))
-}
-
 // readBlocks reads whole blocks, and compares them with their checksums.
 func (fs *files) readBlocks(ino Ino, f *file, size, from uint64, data []byte, sums []uint32) error {
 	if err := fs.fill(ino, f, size, from*sumBlock, data); err != nil {
@@ -318,17 +312,17 @@ func (fs *files) storeRun(f *file, s *os.File, from uint64, n int) error {
 // LSN is damaged, or missing beside an inventory: no release leaves it like that, and without them no other damage would be found.
 func (fs *files) checkSumsLSN(dir string, lsn uint64) error {
 	raw, err := os.ReadFile(filepath.Join(dir, sumsName))
-	damaged := len(raw) != len(sumsMagic)+8 || string(raw[:len(sumsMagic)]) != sumsMagic
-	if err == nil && (damaged || binary.BigEndian.Uint64(raw[len(sumsMagic):]) >= lsn) {
-		return nil
-	}
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
+	missing := errors.Is(err, os.ErrNotExist)
+	if err != nil && !missing {
 		return err
 	}
-	if _, none := os.Stat(fs.inventory.path); !errors.Is(none, os.ErrNotExist) {
-		if err != nil {
-			return nil
-		}
+	_, err = os.Stat(fs.inventory.path)
+	hasInventory := !errors.Is(err, os.ErrNotExist)
+	damaged := len(raw) != len(sumsMagic)+8 || string(raw[:len(sumsMagic)]) != sumsMagic
+	if missing && hasInventory || !missing && (damaged || binary.BigEndian.Uint64(raw[len(sumsMagic):]) >= lsn) {
+		return nil
+	}
+	if hasInventory {
 		if err := errors.Join(os.Remove(fs.inventory.path), durable.SyncDir(dir)); err != nil { // first, or after a crash they would count as lost
 			return err
 		}
