@@ -115,7 +115,7 @@ func serveCluster(e *testscript.Env) error {
 	for _, run := range []func(context.Context) error{catalog.Run, loop.Run, func(ctx context.Context) error { c.Agents(ctx); return nil }} {
 		schedtest.Start(t, func(ctx context.Context) { _ = run(ctx) }) // it ends with its context
 	}
-	own := (&api.Server{Store: c.Store, Cluster: cluster{c, catalog}, Registries: &logins{}, Certificates: certificates{}, Volumes: volumes{proposer: c, dir: e.WorkDir}, Version: "v1.2.3", Log: log,
+	own := (&api.Server{Store: c.Store, Cluster: cluster{c, catalog}, Secrets: secrets{c.Store}, Registries: &logins{}, Certificates: certificates{}, Volumes: volumes{proposer: c, dir: e.WorkDir}, Version: "v1.2.3", Log: log,
 		Proposer:  &api.Admission{Next: c, Store: c.Store, Admit: sched.Admit, Images: images{}},
 		Authorize: func(*http.Request, api.Need) error { return nil }}).Handler()
 	dialect := consul.New(consul.Config{Store: c.Store, Catalog: catalog, Proposer: c, Leader: func() string { return "mm1" }, Log: log,
@@ -256,6 +256,20 @@ func (l *logins) PutRegistry(_ context.Context, _ command.Proposer, h *mirror.Ho
 func (l *logins) RemoveRegistry(_ context.Context, _ command.Proposer, name string) error {
 	l.hosts = slices.DeleteFunc(l.hosts, func(h *mirror.Host) bool { return h.Name == name })
 	return nil
+}
+
+// secrets implements api.Secrets for a cluster without keys.
+type secrets struct{ store *state.Store }
+
+func (secrets) SealKeys(*state.Snapshot) (map[string][]byte, map[string]error) { return nil, nil }
+
+func (s secrets) PutSecret(ctx context.Context, p command.Proposer, env, name string, value []byte) (*model.Secret, error) {
+	next := model.Secret{Name: name, Env: env, Version: 1, Value: value, Key: "none", Wrapped: []byte("none")}
+	if old := state.Secrets.Get(s.store.Snapshot(), next.ID()); old != nil {
+		next.Version += old.Version
+	}
+	_, err := p.Propose(ctx, &command.PutSecret{Secret: next})
+	return &next, err
 }
 
 // certificates implements api.Certificates for a cluster without keys.

@@ -22,6 +22,7 @@ type Project struct {
 	Name     string
 	Services []Service // each after those that it needs
 	Secrets  []Secret
+	Volumes  []string // the names that were made from its own, with {env}; once for each mount
 	Warnings []string
 }
 

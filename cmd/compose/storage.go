@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -41,6 +42,9 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 				continue
 			}
 			mount := model.VolumeMount{Name: c.volumeName(v.Source), Path: v.Target, ReadOnly: v.ReadOnly, Local: c.settings[v.Source].Local}
+			if !c.named(v.Source) {
+				c.out.Volumes = append(c.out.Volumes, mount.Name)
+			}
 			if !v.ReadOnly {
 				mount.Size = c.settings[v.Source].Size
 			}
@@ -122,11 +126,16 @@ func mebibytes(n int64) int { return int((max(0, n) + 1<<20 - 1) >> 20) }
 // volumeName returns the name of the cluster volume for one of the file: Compose, too, puts the
 // project's name before it, unless it is given.
 func (c *converter) volumeName(key string) string {
-	v := c.Volumes[key]
-	if v.Name != "" && (bool(v.External) || v.Name != c.Name+"_"+key) {
-		return v.Name
+	if c.named(key) {
+		return c.Volumes[key].Name
 	}
 	return c.out.Name + "-" + key + "-{env}"
+}
+
+// named reports whether the file gives the whole name of a volume.
+func (c *converter) named(key string) bool {
+	v := c.Volumes[key]
+	return v.Name != "" && (bool(v.External) || v.Name != c.Name+"_"+key)
 }
 
 // readSettings reads the extensions of the volumes.
@@ -327,7 +336,7 @@ func (c *converter) bind(s *types.ServiceConfig, v types.ServiceVolumeConfig, sp
 			file.UID, file.GID = c.owners(s, f)
 			if private(f) {
 				file.Secret = notInSecretNames.ReplaceAllString(c.out.Name+"-"+c.segments[s.Name]+path.Clean(v.Target), "-")
-				c.out.Secrets = append(c.out.Secrets, Secret{file.Secret, f.Content})
+				c.addSecret(s, "the private file "+v.Target, Secret{file.Secret, f.Content})
 			} else {
 				file.Content = string(f.Content)
 			}
@@ -402,15 +411,26 @@ func (c *converter) secret(s *types.ServiceConfig, f types.FileReferenceConfig, 
 		} else if len(value) > model.MaxSecret {
 			c.refuse(s.Name, "needs the secret %s, which has more than %d KiB: put it into a volume", f.Source, model.MaxSecret>>10)
 		}
-		if !slices.ContainsFunc(c.out.Secrets, func(o Secret) bool { return o.Name == name }) {
-			c.out.Secrets = append(c.out.Secrets, Secret{name, value})
-		}
+		c.addSecret(s, "the secret "+f.Source, Secret{name, value})
 	}
 	target := cmp.Or(f.Target, f.Source)
 	if !path.IsAbs(target) {
 		target = path.Join(model.SecretsPath, target)
 	}
 	o.Files = append(o.Files, c.permit(s, f, model.ContainerFile{Path: target, Secret: name}))
+}
+
+// addSecret adds a value to those of the project. Different things can get the same name, since its parts are joined by
+// dashes: /db/key of the service web, and /key of web-db.
+func (c *converter) addSecret(s *types.ServiceConfig, what string, secret Secret) {
+	switch i := slices.IndexFunc(c.out.Secrets, func(o Secret) bool { return o.Name == secret.Name }); {
+	case !model.AppSecretName(secret.Name):
+		c.refuse(s.Name, "needs %s, and the cluster cannot store it as %s: declare it under secrets, with a short key", what, secret.Name)
+	case i < 0:
+		c.out.Secrets = append(c.out.Secrets, secret)
+	case !bytes.Equal(c.out.Secrets[i].Value, secret.Value):
+		c.refuse(s.Name, "needs %s, and the cluster would store it as %s, like another file or secret of the project: declare it under secrets, with another key", what, secret.Name)
+	}
 }
 
 // config puts a text into a file of the container.

@@ -1,7 +1,9 @@
 package compose
 
 import (
+	"errors"
 	"fmt"
+	"os"
 	"reflect"
 	"strings"
 	"testing"
@@ -144,9 +146,18 @@ func TestImpossibleSecrets(t *testing.T) {
 		{"secrets: [{source: s, target: .env}]", "/run/secrets/.env"},
 		{"configs: [{source: c, target: /run/secrets/db/c}]", "/run/secrets/db/c"},
 		{"secrets: [{source: s, target: /run/db/pw}, {source: s, target: pw}]", "<nil>"},
+		{`volumes: ["./s:/a/b:ro", "./other:/a-b:ro"]`, "web: needs the private file /a-b, and the cluster would store it as p-web-a-b, like another"},
+		{`volumes: ["./s:/ä.pem:ro", "./other:/ö.pem:ro"]`, "the private file /ö.pem"},
+		{`volumes: ["./s:/db/key:ro"]}, web-db: {image: x, volumes: ["./other:/key:ro"]`, "as p-web-db-key"},
+		{`volumes: ["./other:/key:ro"], secrets: [web-key]`, "web: needs the secret web-key, and the cluster would store it as p-web-key"},
+		{`volumes: ["./s:/a/b:ro", "./s:/a-b:ro"]`, "<nil>"},
+		{`volumes: ["./s:/` + strings.Repeat("x", 128) + `:ro"]`, "the cluster cannot store it"},
 	} {
-		dir := write(t, "empty", "", "s", "s", "compose.yaml", fmt.Sprintf(`{services: {web: {image: x, %s}},
-  secrets: {s: {file: s}, empty: {file: empty}, large: {environment: LARGE}}, configs: {c: {content: c}}}`, c.service))
+		dir := write(t, "empty", "", "s", "s", "other", "other", "compose.yaml", fmt.Sprintf(`{name: p, services: {web: {image: x, %s}},
+  secrets: {s: {file: s}, web-key: {file: s}, empty: {file: empty}, large: {environment: LARGE}}, configs: {c: {content: c}}}`, c.service))
+		if err := errors.Join(os.Chmod(dir+"/s", 0o600), os.Chmod(dir+"/other", 0o600)); err != nil {
+			t.Fatal(err)
+		}
 		if _, err := Convert(load(t, dir, "compose.yaml"), here); !strings.Contains(why(err), c.want) {
 			t.Errorf("%s: %s, want %s", c.service, why(err), c.want)
 		}

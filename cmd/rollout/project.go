@@ -90,6 +90,9 @@ func New(ctx context.Context, files *compose.Loaded, to Target) (*Project, error
 	if err := p.checkVolumes(ctx); err != nil {
 		return nil, err
 	}
+	if err := p.checkNames(ctx, st.Apps); err != nil {
+		return nil, err
+	}
 	return p, p.readVersions(ctx)
 }
 
@@ -196,6 +199,9 @@ func (p *Project) owns(secret string) bool {
 	return slices.ContainsFunc(p.Secrets, func(s compose.Secret) bool { return s.Name == secret })
 }
 
+// secretLabel begins the label of an app with the version of one of its project's own secrets.
+const secretLabel = "secret/"
+
 // setVersion notes the version of a secret. It becomes a label, so that services with a new value
 // are deployed.
 func (p *Project) setVersion(secret string, version uint64) {
@@ -208,7 +214,7 @@ func (p *Project) setVersion(secret string, version uint64) {
 		if s.Labels == nil {
 			s.Labels = map[string]string{}
 		}
-		s.Labels["secret/"+secret] = fmt.Sprint(version)
+		s.Labels[secretLabel+secret] = fmt.Sprint(version)
 	}
 }
 
