@@ -1,12 +1,14 @@
 package cli
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"slices"
+	"strings"
 
 	"appliance/raft/model"
 
@@ -55,7 +57,7 @@ func loadAppFile(path string) (*appFile, error) {
 	err = yaml.Unmarshal(raw, &document) // JSON is YAML too
 	if err == nil {
 		textual(&document)
-		err = document.Decode(&generic)
+		err = cmp.Or(checkModes(&document), document.Decode(&generic))
 	}
 	if err != nil {
 		return nil, model.Errorf(model.CodeInvalid, "%s cannot be read", path).Because("%v", err)
@@ -110,6 +112,22 @@ func textual(n *yaml.Node) {
 			v.Tag = "!!str"
 		}
 	}
+}
+
+// checkModes refuses permissions that are written as for chmod(1): YAML reads 400 as a decimal number, which would let the
+// group write. JSON has no other numbers, and quotes its keys.
+func checkModes(n *yaml.Node) error {
+	for i, c := range n.Content {
+		if n.Kind == yaml.MappingNode && i%2 == 0 && c.Value == "mode" && c.Style == 0 {
+			if v := n.Content[i+1]; v.Tag == "!!int" && !strings.HasPrefix(v.Value, "0") {
+				return fmt.Errorf("line %d: mode %s would be a decimal number; write octal digits after a 0, as in 0440", v.Line, v.Value)
+			}
+		}
+		if err := checkModes(c); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func readLimited(path string) ([]byte, error) {

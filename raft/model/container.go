@@ -37,7 +37,7 @@ type Ulimit struct {
 type Tmpfs struct {
 	Path string `json:"path"`                     // in the container
 	Size int    `json:"size,omitempty"`           // MiB; 0: no limit of its own
-	Mode uint32 `json:"mode,omitempty" level:"7"` // permission bits, such as 01777; default: those of the image's directory, 01777 if it has none
+	Mode uint32 `json:"mode,omitempty" level:"7"` // permission bits, such as 01777; default, also for 0: those of the image's directory, 01777 if it has none
 }
 
 // ContainerFile is a file that the container can read: a secret or a text.
@@ -45,7 +45,7 @@ type ContainerFile struct {
 	Path    string  `json:"path,omitempty"`          // default for a secret: /run/secrets/NAME. That directory cannot have subdirectories
 	Secret  string  `json:"secret,omitempty"`        // name of a secret; excludes content
 	Content string  `json:"content,omitempty"`       // stored in the release, for all who may read that
-	Mode    uint32  `json:"mode,omitempty"`          // permission bits; default: 0444, for a secret 0400 if the user is a number
+	Mode    uint32  `json:"mode,omitempty"`          // permission bits, such as 0440; default, also for 0: 0444, for a secret 0400 if the user is a number
 	UID     *uint32 `json:"uid,omitempty" level:"7"` // of the owner; default: the user if that is a number, else 0
 	GID     *uint32 `json:"gid,omitempty" level:"7"` // of the group; default 0
 }
