@@ -32,6 +32,9 @@ func validateContainer(f *faults, spec *model.AppSpec) {
 	validateHosts(f, c.Hosts)
 	validateTmpfs(f, spec)
 	validateFiles(f, spec)
+	if err := spec.CheckMounts(); err != nil {
+		f.add("/container", "%v", err)
+	}
 	if spec.Privileged {
 		f.check(len(c.CapAdd)+len(c.CapDrop) == 0, "/container/capAdd", "and capDrop have no effect on a privileged container; remove them, or privileged")
 	}

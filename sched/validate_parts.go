@@ -84,13 +84,16 @@ func validateVolumes(f *faults, volumes []model.VolumeMount) {
 		f.check(v.Name == "" || model.ValidVolumeName(strings.ReplaceAll(v.Name, "{instance}", "0")), at+"/name", "%q: use up to 63 of a-z, A-Z, 0-9, _ . -, with a letter or digit first", v.Name)
 		f.check(v.Name != "" || !v.Shared, at+"/shared", "is for cluster volumes only")
 		f.check(v.Name != "" || !v.Local, at+"/local", "is for cluster volumes only")
-		f.check(v.Size == 0 || v.Name != "" && !v.ReadOnly, at+"/size", "is for cluster volumes that the app writes to")
+		f.check(v.Size == 0 || v.Name != "" && (!v.ReadOnly || v.Local), at+"/size", "is for local volumes, and other cluster volumes that the app writes to")
 		f.check(v.Size == 0 || v.Size >= minVolumeSize && v.Size <= maxVolumeSize, at+"/size", "%d: write MiB, from %d to %d", v.Size, minVolumeSize, maxVolumeSize)
 		_, _, ok := model.ParseExport(v.NFS)
 		f.check(v.NFS == "" || ok, at+"/nfs", "%q: write the server and a clean absolute path, as in files.example.org:/srv/photos", v.NFS)
 		f.check(v.HostPath == "" || absolute(v.HostPath), at+"/hostPath", "%q must be a clean absolute path", v.HostPath)
 		f.check(absolute(v.Path) && v.Path != "/", at+"/path", "%q must be a clean absolute path below /", v.Path)
 		unique(f, paths, v.Path, at+"/path", "path %s is used twice")
+		first := volumes[slices.IndexFunc(volumes, func(o model.VolumeMount) bool { return o.Name == v.Name })]
+		f.check(v.Name == "" || v.Local == first.Local, at+"/local", "differs from that of the volume's mount at %s; write it for both", first.Path)
+		f.check(!v.Local || v.Size == 0 || first.Size != 0, at+"/size", "is missing at %s, where the local volume is mounted first; write it for both", first.Path)
 	}
 }
 

@@ -24,7 +24,7 @@ func TestValidate(t *testing.T) {
 	}
 	spec.Container = &model.ContainerOptions{StopSignal: "SIGRTMIN+3", CapAdd: []string{"cap_net_admin"}, CapDrop: []string{"ALL"},
 		Ulimits: map[string]model.Ulimit{"nofile": {Soft: 1024, Hard: -1}}, Sysctls: map[string]string{"net.core.somaxconn": "1024", "kernel.sem": "250 32000 32 128"},
-		Tmpfs: []model.Tmpfs{{Path: "/tmp"}}, Hosts: map[string]string{"host.docker.internal": model.HostGateway, "db": "fd00::1"},
+		Tmpfs: []model.Tmpfs{{Path: "/tmp"}, {Path: "/run"}, {Path: "/run/secrets2"}, {Path: "/etc/app.conf.d"}}, Hosts: map[string]string{"host.docker.internal": model.HostGateway, "db": "fd00::1"},
 		Files: []model.ContainerFile{{Secret: "db-password"}, {Secret: "db-password", Path: "/run/secrets/db"}, {Path: "/etc/app.conf", Content: "x=1", Mode: 0o440}}}
 	if err := Validate(&spec); err != nil {
 		t.Errorf("good options: %v", err)
@@ -122,6 +122,20 @@ func TestValidate(t *testing.T) {
 		{"file named as the secrets' list", with(model.ContainerOptions{Files: []model.ContainerFile{{Path: "/run/secrets/.env", Content: "x"}}}), "/container/files(0)/path"},
 		{"file below the secrets", with(model.ContainerOptions{Files: []model.ContainerFile{{Path: "/run/secrets/a/b", Content: "x"}}}), "/container/files(0)/path"},
 		{"file twice", with(model.ContainerOptions{Files: []model.ContainerFile{{Secret: "a"}, {Path: "/run/secrets/a", Content: "x"}}}), "/container/files(1)/path"},
+		{"file on a volume", with(model.ContainerOptions{Files: []model.ContainerFile{{Path: "/data", Content: "x"}}}), "/container"},
+		{"file on a tmpfs", with(model.ContainerOptions{Tmpfs: []model.Tmpfs{{Path: "/a"}}, Files: []model.ContainerFile{{Path: "/a", Secret: "a"}}}), "/container"},
+		{"tmpfs in a file", with(model.ContainerOptions{Tmpfs: []model.Tmpfs{{Path: "/a/b"}}, Files: []model.ContainerFile{{Path: "/a", Content: "x"}}}), "/container"},
+		{"file in a file", with(model.ContainerOptions{Files: []model.ContainerFile{{Path: "/a/b", Content: "x"}, {Path: "/a", Content: "x"}}}), "/container"},
+		{"tmpfs among the secrets", with(model.ContainerOptions{Tmpfs: []model.Tmpfs{{Path: "/run/secrets/a"}}, Files: []model.ContainerFile{{Secret: "b"}}}), "/container"},
+		{"volume under the secrets", func(s *model.AppSpec) {
+			s.Volumes[0].Path, s.Secrets = model.SecretsPath, map[string]string{"KEY": "key"}
+		}, "/container"},
+		{"local at one of two paths", func(s *model.AppSpec) {
+			s.Volumes = []model.VolumeMount{{Name: "a", Path: "/a", Local: true}, {Name: "a", Path: "/b"}}
+		}, "/volumes(1)/local"},
+		{"local with a size at the second path", func(s *model.AppSpec) {
+			s.Volumes = []model.VolumeMount{{Name: "a", Path: "/a", Local: true, ReadOnly: true}, {Name: "a", Path: "/b", Local: true, Size: 64}}
+		}, "/volumes(1)/size"},
 		{"setuid file", with(model.ContainerOptions{Files: []model.ContainerFile{{Path: "/a", Mode: 0o4755}}}), "/container/files(0)/mode"},
 		{"large files", with(model.ContainerOptions{Files: []model.ContainerFile{{Path: "/a", Content: strings.Repeat("x", 200<<10)}}}), "/container/files"},
 		{"operator", limit(model.Constraint{Attribute: "a", Operator: "NEAR"}), "/constraints(0)"},

@@ -45,7 +45,7 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 			if !c.named(v.Source) {
 				c.out.Volumes = append(c.out.Volumes, mount.Name)
 			}
-			if !v.ReadOnly {
+			if !v.ReadOnly || mount.Local { // whichever service starts first creates a local volume
 				mount.Size = c.settings[v.Source].Size
 			}
 			spec.Volumes = append(spec.Volumes, mount)
@@ -73,6 +73,9 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 		if err := f.CheckPlace(); err != nil {
 			c.refuse(s.Name, "cannot have the file %s: %v", f.Path, err)
 		}
+	}
+	if err := (&model.AppSpec{Volumes: spec.Volumes, Container: o}).CheckMounts(); err != nil {
+		c.refuse(s.Name, "%v", err)
 	}
 	return directories
 }
@@ -155,7 +158,7 @@ func (c *converter) readSettings() {
 			c.refuse("", "%s of the volume %s is not valid: %v; it may have size (in MiB), local and shared", Extension, key, err)
 		case knownOptions(map[string]any{"type": v.DriverOpts["type"], "o": v.DriverOpts["o"]}):
 			c.refuse("", "%s of the volume %s is only for volumes of the cluster: remove it, or driver_opts", Extension, key)
-		case ext.Size != 0 && !written:
+		case ext.Size != 0 && !written && !ext.Local:
 			c.warn("", "the size of the volume %s has no effect: no service writes to it", key)
 		}
 		c.settings[key] = ext
@@ -164,8 +167,8 @@ func (c *converter) readSettings() {
 
 // dropped warns of what the service mounts and its extension has taken away.
 func (c *converter) dropped(s *types.ServiceConfig, before, after *model.AppSpec) {
-	kept := mountPoints(after)
-	for _, at := range mountPoints(before) {
+	kept := after.MountPoints()
+	for _, at := range before.MountPoints() {
 		if !slices.Contains(kept, at) {
 			c.warn(s.Name, "%s is not mounted, because %s replaces all of volumes or container: add it there", at, Extension)
 		}
@@ -175,20 +178,6 @@ func (c *converter) dropped(s *types.ServiceConfig, before, after *model.AppSpec
 			c.warn(s.Name, "%s of the volume %s has no effect, because that of the service has volumes", Extension, v.Source)
 		}
 	}
-}
-
-// mountPoints returns the paths of the volumes, tmpfs and files in a container.
-func mountPoints(spec *model.AppSpec) (paths []string) {
-	for _, m := range spec.Volumes {
-		paths = append(paths, m.Path)
-	}
-	for _, m := range spec.ContainerOptions().Tmpfs {
-		paths = append(paths, m.Path)
-	}
-	for _, f := range spec.ContainerOptions().Files {
-		paths = append(paths, f.Target())
-	}
-	return paths
 }
 
 // listsVolumes reports whether the extension of a service replaces its volumes.

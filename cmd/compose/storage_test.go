@@ -146,6 +146,7 @@ func TestImpossibleSecrets(t *testing.T) {
 		{"secrets: [{source: s, target: .env}]", "/run/secrets/.env"},
 		{"configs: [{source: c, target: /run/secrets/db/c}]", "/run/secrets/db/c"},
 		{"secrets: [{source: s, target: /run/db/pw}, {source: s, target: pw}]", "<nil>"},
+		{"secrets: [s], tmpfs: /run/secrets", "web: nothing can be mounted at /run/secrets"},
 		{`volumes: ["./s:/a/b:ro", "./other:/a-b:ro"]`, "web: needs the private file /a-b, and the cluster would store it as p-web-a-b, like another"},
 		{`volumes: ["./s:/ä.pem:ro", "./other:/ö.pem:ro"]`, "the private file /ö.pem"},
 		{`volumes: ["./s:/db/key:ro"]}, web-db: {image: x, volumes: ["./other:/key:ro"]`, "as p-web-db-key"},
@@ -189,7 +190,7 @@ volumes:
 	both := model.VolumeMount{Name: "shop-both-{env}", Path: "/both", Shared: true}
 	for name, want := range map[string][]model.VolumeMount{
 		"db":     {{Name: "shop-data-{env}", Path: "/data", Size: 50, Local: true}, both},
-		"reader": {{Name: "shop-data-{env}", Path: "/data", ReadOnly: true, Local: true}, both},
+		"reader": {{Name: "shop-data-{env}", Path: "/data", ReadOnly: true, Size: 50, Local: true}, both}, // it may start first
 	} {
 		if got := services[name].Spec.Volumes; !reflect.DeepEqual(got, want) || len(p.Warnings) > 0 {
 			t.Errorf("%s: %+v, %q", name, got, p.Warnings)

@@ -40,7 +40,7 @@ func (c *container) textMounts() ([]mount, error) {
 	uid, _ := owner(c.spec.User)
 	var out []mount
 	for i, f := range c.spec.ContainerOptions().Files {
-		if f.Secret != "" || amongSecrets(&f) {
+		if f.Secret != "" || f.AmongSecrets() {
 			continue
 		}
 		if err := os.MkdirAll(dir, 0o700); err != nil {

@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -36,7 +35,7 @@ const maxTmpfs = "size=64m"
 
 // secretMounts fetches the secrets of a task and writes them to a tmpfs.
 func (c *container) secretMounts(ctx context.Context) ([]mount, error) {
-	if !hasSecrets(&c.spec) {
+	if !c.spec.MountsSecrets() {
 		return nil, nil
 	}
 	if c.cfg.Secrets == nil {
@@ -58,7 +57,7 @@ func (c *container) secretMounts(ctx context.Context) ([]mount, error) {
 // savedSecretMounts returns the mounts for secrets that an earlier fetch has
 // left in memory. After a reboot there are none.
 func (c *container) savedSecretMounts() ([]mount, error) {
-	if !hasSecrets(&c.spec) {
+	if !c.spec.MountsSecrets() {
 		return nil, nil
 	}
 	dir := secretsDir(c.cfg, c.task.ID)
@@ -67,7 +66,7 @@ func (c *container) savedSecretMounts() ([]mount, error) {
 	}
 	out := []mount{readOnly(secretsPath, dir)}
 	for i, f := range c.spec.ContainerOptions().Files {
-		if f.Secret != "" && !amongSecrets(&f) {
+		if f.Secret != "" && !f.AmongSecrets() {
 			out = append(out, readOnly(f.Target(), filepath.Join(dir, secretFiles, strconv.Itoa(i))))
 		}
 	}
@@ -77,13 +76,6 @@ func (c *container) savedSecretMounts() ([]mount, error) {
 	self, err := os.Executable()
 	return append(out, readOnly(wrapperPath, self)), err
 }
-
-// hasSecrets reports whether the container has the directory secretsPath.
-func hasSecrets(spec *model.AppSpec) bool {
-	return len(spec.SecretNames()) > 0 || slices.ContainsFunc(spec.ContainerOptions().Files, func(f model.ContainerFile) bool { return amongSecrets(&f) })
-}
-
-func amongSecrets(f *model.ContainerFile) bool { return filepath.Dir(f.Target()) == secretsPath }
 
 func readOnly(path, source string) mount {
 	return mount{Path: path, ReadOnly: true, dir: source}
@@ -125,7 +117,7 @@ func writeSecrets(root, dir string, spec model.AppSpec, values map[string][]byte
 	}
 	for i, f := range spec.ContainerOptions().Files {
 		name, value := filepath.Join(secretFiles, strconv.Itoa(i)), []byte(f.Content)
-		if amongSecrets(&f) {
+		if f.AmongSecrets() {
 			name = filepath.Base(f.Target())
 		} else if f.Secret == "" {
 			continue // see textMounts
