@@ -16,9 +16,14 @@ import (
 // mountCheck is the time between two looks at the volumes of a task.
 const mountCheck = 5 * time.Second
 
-// watchMounts ends the task if it has lost a volume: only a new container can get it again, and the app may have no check
-// that notices.
-func (w *worker) watchMounts(ctx context.Context, claims []model.Claim) {
+// watchMounts ends the task if it has lost a volume, or a mount inside one: only a new container can get it again, and the app
+// may have no check that notices. It returns at once if there is nothing to lose.
+func (w *worker) watchMounts(ctx context.Context) {
+	inner := newInnerMounts(&w.spec)
+	claims := slices.DeleteFunc(w.a.claims(&w.task, &w.spec), func(c model.Claim) bool { return c.Local || w.a.cfg.Volumes == nil })
+	if len(claims)+len(inner.paths) == 0 {
+		return
+	}
 	for pid := 0; ctx.Err() == nil; sleep.For(ctx, sleep.Next(mountCheck)) { // at once, too: it may have ended before the start
 		if pid == 0 {
 			st, _ := w.a.cfg.Runtime.Inspect(ctx, containerID(w.task.ID)) // or the next time
@@ -29,6 +34,10 @@ func (w *worker) watchMounts(ctx context.Context, claims []model.Claim) {
 				w.fail("it has lost volume " + c.Volume + ": the process that mounts it on this node has ended")
 				return
 			}
+		}
+		if at := inner.lost(pid); at != "" {
+			w.fail("it has lost the mount at " + at + ": that path of its volume was replaced, removed or renamed from outside")
+			return
 		}
 	}
 }

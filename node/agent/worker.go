@@ -332,8 +332,8 @@ func (w *worker) supervise(ctx context.Context) (runtime.Exit, error) {
 			kill:        w.fail}
 		wg.Go(func() { p.run(probing) })
 	}
-	if claims := w.a.claims(&w.task, &w.spec); w.a.cfg.Volumes != nil && slices.ContainsFunc(claims, func(c model.Claim) bool { return !c.Local }) {
-		wg.Go(func() { w.watchMounts(probing, claims) })
+	if len(w.spec.Volumes) > 0 {
+		wg.Go(func() { w.watchMounts(probing) })
 	}
 	if slices.ContainsFunc(w.spec.Volumes, func(m model.VolumeMount) bool { return m.NFS != "" }) {
 		wg.Go(func() { w.watchNFS(probing) })
