@@ -81,12 +81,12 @@ func (s *Service) Restore(ctx context.Context, p Place, what Selection, report f
 		if err != nil {
 			return err
 		}
+		out.Backup = describe(from)
 		files, err := repo.Files(ctx, from)
 		if err != nil {
 			return err
 		}
 		r := &reader{Service: s, repo: repo, report: report, files: files, place: p, what: what}
-		out.Backup = describe(from)
 		if err := r.Sync(ctx); err != nil {
 			return core.Unavailable(err)
 		}
@@ -96,6 +96,9 @@ func (s *Service) Restore(ctx context.Context, p Place, what Selection, report f
 		}
 		return s.Volumes.ExplainFull(restore(ctx, &out)) // the repository is only read
 	})
+	if c := state.Clusters.Get(s.Store.Snapshot(), out.ClusterID); c != nil && c.BackedUp.Equal(out.Time) && (len(out.Damaged) > 0 || errors.Is(err, restic.ErrDamaged)) {
+		s.failed(ctx, p, out.Backup, "a restore has found that one damaged: "+out.ID+" in "+p.Repository) // the doctor would still count on it
+	}
 	return out, p.explain(err)
 }
 
@@ -359,6 +362,7 @@ func (r *reader) readVolume(ctx context.Context, name string, out *Restored, use
 	if !errors.Is(err, restic.ErrDamaged) {
 		return err
 	}
+	out.Damaged = append(out.Damaged, part)
 	fix, more := "try another backup, but they share data that has not changed", r.what
 	if more.ID, more.Salvage = out.ID, true; !r.what.Salvage {
 		fix += ". To restore what is left of its files: " + more.command(r.place)

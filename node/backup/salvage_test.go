@@ -233,6 +233,11 @@ func TestSalvageRestoresWhatIsLeftOfAVolume(t *testing.T) {
 		if what.Salvage = true; !strings.Contains(fmt.Sprint(err), what.command(at)) {
 			t.Fatalf("%+v: %v", what, err)
 		}
+		for c := range state.Clusters.All(to.Cluster.Store.Snapshot()) {
+			if strings.Contains(c.BackupFailed, id) != (to == m) {
+				t.Errorf("the doctor of %s is told %q", c.Name, c.BackupFailed)
+			}
+		}
 		said := ""
 		out, err := to.Restore(ctx, at, what, func(line string) { said += line })
 		if err != nil || !slices.Equal(out.Damaged, []string{"volumes/shop"}) || !strings.Contains(said, `"/file"`) {
