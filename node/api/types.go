@@ -76,7 +76,8 @@ type VolumeView struct {
 	model.VolumeStatus          // only in the response to GET /volumes, and on the overview page
 	PrimaryName        string   `json:"primaryName"`
 	InSyncNames        []string `json:"inSyncNames,omitempty"`
-	Alive              bool     `json:"alive"`
+	Alive              bool     `json:"alive"`             // the primary
+	Removed            bool     `json:"removed,omitempty"` // the primary, from the cluster
 }
 
 // RouteView is a host name and the instances behind it. A public port is

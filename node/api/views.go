@@ -303,7 +303,9 @@ func (s *Server) withStatus(ctx context.Context, views []VolumeView) []VolumeVie
 func (s *Server) volumeViews(snap *state.Snapshot) []VolumeView {
 	out := []VolumeView{}
 	for v := range state.Volumes.All(snap) {
-		view := VolumeView{Volume: v, PrimaryName: nodeName(snap, v.Primary), Alive: s.Cluster.Alive(v.Primary)}
+		view, n := VolumeView{Volume: v, PrimaryName: nodeName(snap, v.Primary)}, state.Nodes.Get(snap, v.Primary)
+		view.Removed = n == nil || n.Status == model.NodeLeft
+		view.Alive = !view.Removed && n.Status != model.NodeDown && s.Cluster.Alive(n.ID) // gossip knows only nodes that it has met
 		for _, id := range v.InSync {
 			view.InSyncNames = append(view.InSyncNames, nodeName(snap, id))
 		}

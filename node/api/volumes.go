@@ -40,6 +40,8 @@ type Volumes interface {
 // State is "ok", or says for people what is wrong with a volume. It needs the VolumeStatus.
 func (v VolumeView) State() string {
 	switch {
+	case v.Removed:
+		return "unavailable: its node was removed"
 	case !v.Alive:
 		return "unavailable: " + v.PrimaryName + " is down"
 	case v.Failed != "":

@@ -102,7 +102,7 @@ func explain(snap *state.Snapshot, a *model.App, now time.Time) *Why {
 		}
 	}
 	slices.SortFunc(out.Failed, func(x, y TaskView) int { return x.CreatedAt.Compare(y.CreatedAt) })
-	out.Healthy = ready+completed >= a.Instances
+	out.Healthy = ready+completed >= a.Instances && (out.Waiting == nil || !keepsWaiting(snap, a, a.Instances))
 	counted, all := fmt.Sprintf("%d of %d instances are ready", ready, a.Instances), "all instances are ready"
 	if completed > 0 {
 		counted, all = fmt.Sprintf("%d of %d instances have completed", completed, a.Instances), "all instances have completed"
@@ -157,8 +157,25 @@ func (w *Why) noPlace(snap *state.Snapshot, a *model.App, now time.Time) {
 	if fit := a.Instances - w.Waiting.Tasks; fit > 0 {
 		_, name := model.SplitAppID(a.ID)
 		w.Summary = fmt.Sprintf("%d of %d instances fit: %s", fit, a.Instances, e.Cause)
-		w.Fix += fmt.Sprintf(", or run fewer: appliance scale %s --env %s %d", name, a.Env, fit)
+		if !keepsWaiting(snap, a, fit) {
+			w.Fix += fmt.Sprintf(", or run fewer: appliance scale %s --env %s %d", name, a.Env, fit)
+		}
 	}
+}
+
+// keepsWaiting reports whether one of the instances without a node stays if the app has so many. If each has a volume of its
+// own, those with the lowest numbers stay, and one that runs may be stopped instead.
+func keepsWaiting(snap *state.Snapshot, a *model.App, instances int) bool {
+	rel := state.Releases.Get(snap, model.ReleaseKey(a.ID, a.Release))
+	if rel == nil || !slices.ContainsFunc(rel.Spec.Volumes, model.VolumeMount.PerInstance) {
+		return false
+	}
+	for t := range state.Tasks.By(snap, "app", a.ID) {
+		if t.Node == "" && t.Live() && !t.Stop && t.Instance < instances {
+			return true
+		}
+	}
+	return false
 }
 
 // Failing reports whether nodes refuse an app because its tasks keep failing;

@@ -1,6 +1,7 @@
 package api_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -105,6 +106,41 @@ func TestInstancesOnASilentNode(t *testing.T) {
 	h.server.Cluster = cluster{h}
 	if h.call(t, "GET", "/why?app=/test/web", "", &w); w.Summary != "all instances are ready" {
 		t.Errorf("when the node is back: %+v", w)
+	}
+}
+
+// Scaling keeps the lowest numbers. Advice to run fewer must not lead to the end of the only instance that has data.
+func TestWhyOfALostLocalVolume(t *testing.T) {
+	for lost, advice := range []string{"volumes rm db-0", "volumes rm db-1, or run fewer: appliance scale web --env test 1"} {
+		h := newFixture(t)
+		raiseLevel(h)
+		h.call(t, "POST", "/deploy", `{"app": "web", "env": "test", "instances": 2, "spec": {"volumes": [{"name": "db-{instance}", "path": "/db", "local": true}]}}`, nil)
+		h.Must(&command.PutVolume{Volume: model.Volume{Name: fmt.Sprint("db-", lost), Primary: "id-gone", InSync: []string{"id-gone"}, Local: true}},
+			&command.CreateTasks{Tasks: []model.Task{{ID: "runs", App: "/test/web", Release: 1, Env: "test", Instance: 1 - lost}, {ID: "waits", App: "/test/web", Release: 1, Env: "test", Instance: lost}}},
+			&command.Place{Placements: []model.Placement{{Task: "runs", Node: "id-ms1", Ports: []int{31000}}}, Waiting: []model.Waiting{{App: "/test/web", Tasks: 1}}},
+			&command.Observe{Node: "id-ms1", Statuses: []model.TaskStatus{{Task: "runs", Seq: 5, State: model.TaskRunning, Healthy: new(true), At: time.Now()}}})
+		var w api.Why
+		if h.call(t, "GET", "/why?app=/test/web", "", &w); !strings.HasSuffix(w.Fix, advice) {
+			t.Errorf("without instance %d: %+v", lost, w)
+		}
+		h.call(t, "POST", "/scale", `{"app": "/test/web", "instances": 1}`, nil)
+		if h.call(t, "GET", "/why?app=/test/web", "", &w); w.Healthy != (lost == 1) {
+			t.Errorf("without instance %d, scaled to one: %+v", lost, w)
+		}
+	}
+}
+
+// Gossip takes a node that it has never met for alive, as after a restart.
+func TestVolumeOfANodeThatIsGone(t *testing.T) {
+	h := newFixture(t)
+	raiseLevel(h)
+	for name, node := range map[string]string{"down": "id-ms1", "removed": "id-gone"} {
+		h.Must(&command.PutVolume{Volume: model.Volume{Name: name, Primary: node, InSync: []string{node}, Local: true}})
+	}
+	h.Must(&command.SetNodeStatus{Node: "id-ms1", Status: model.NodeDown, At: time.Now()})
+	var list []api.VolumeView
+	if h.call(t, "GET", "/volumes", "", &list); len(list) != 2 || list[0].State() != "unavailable: ms1 is down" || list[1].State() != "unavailable: its node was removed" {
+		t.Errorf("%+v", list)
 	}
 }
 
