@@ -54,6 +54,7 @@ func (n *Node) readSample(s *doctor.Sample, all bool) {
 		s.Disk = disk
 	}
 	s.VolumeDisk, _ = doctor.ReadDisk(n.cfg.Dir("volumes")) // empty if there is no such directory
+	s.VolumeDiskFault = n.volumes.DiskFault()
 	if n.voter != nil {
 		st := n.voter.Stats()
 		s.Log = doctor.Log{Slow: max(st.LastWrite, st.WriteStuck), Failure: st.DiskError, Unfit: st.Unfit}

@@ -102,6 +102,7 @@ type Copy struct {
 
 	heard   time.Time // when a primary may have got the last answer
 	backlog backlog   // empty outside of Receive
+	damaged bool      // that has been logged; on a dead disk each attempt finds it again
 
 	free  func() uint64 // bytes on the disk that a new copy may use
 	retry time.Time     // if they were too few: when to try again
@@ -234,7 +235,9 @@ func (y *Copy) receive(c io.ReadWriteCloser) (err error) {
 	var have having
 	if err := y.open(); err == nil {
 		have = having{sha256.Sum256(y.file), y.v.Position()}
-	} else if !errors.Is(err, os.ErrNotExist) {
+		y.damaged = false
+	} else if !errors.Is(err, os.ErrNotExist) && !y.damaged {
+		y.damaged = true
 		y.log.Warn("a copy of a volume is damaged, making a new one", "dir", y.dir, "err", err)
 	}
 	y.heard = time.Now() // with the whole log it counts from now on, and an earlier primary may still answer

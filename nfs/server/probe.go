@@ -71,6 +71,14 @@ func (s *Server) unfit() error {
 	return hung(s.probeTakes())
 }
 
+// DiskFault returns why the disk cannot be written although it has space, as far as Probe knows. It does not wait for the disk.
+func (s *Server) DiskFault() error {
+	if err := s.unfit(); !errors.Is(err, syscall.ENOSPC) {
+		return err
+	}
+	return nil
+}
+
 // probeTakes returns for how long Probe has been running.
 func (s *Server) probeTakes() time.Duration {
 	if since := s.probing.Load(); since != nil {

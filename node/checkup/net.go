@@ -94,6 +94,7 @@ func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 		s.Leader = n.Name
 	}
 	s.Volumes, s.Backup = c.volumes(snap)
+	s.Lost = lostVolumes(snap)
 	faults := c.faults(s.Now)
 	c.Cuts.note(faults, roles{leader: leader, voters: voters, answers: c.Members.Answers, master: func(id string) bool {
 		n := present(snap, id)
@@ -133,7 +134,7 @@ func (c *Service) noteDisks(rows []gossip.Row, voters []string, answers func(id 
 		} else {
 			c.badLogs.Delete(row.From)
 		}
-		if slices.ContainsFunc([]doctor.Code{doctor.DiskSpace, doctor.DiskInodes, doctor.DiskHangs, doctor.DiskRefuses}, reports) {
+		if slices.ContainsFunc([]doctor.Code{doctor.DiskSpace, doctor.DiskInodes, doctor.DiskHangs, doctor.DiskRefuses, doctor.DiskFails}, reports) {
 			c.badDisks.LoadOrStore(row.From, time.Now())
 		} else {
 			c.badDisks.Delete(row.From)
@@ -214,6 +215,16 @@ func (c *Service) volumes(snap *state.Snapshot) (out []doctor.Volume, b doctor.B
 		out = append(out, v)
 	}
 	return out, b
+}
+
+// lostVolumes returns the local volumes whose node was removed.
+func lostVolumes(snap *state.Snapshot) (names []string) {
+	for row := range state.Volumes.All(snap) {
+		if row.Local && present(snap, row.Primary) == nil {
+			names = append(names, row.Name)
+		}
+	}
+	return names
 }
 
 // hasExpired reports whether a link is broken because a certificate at one end has

@@ -226,10 +226,18 @@ func checkVolumes(s *Sample, _ Previous) []Finding {
 			fix += ". A new copy must fit beside the outdated one: if a master logs that it has no space for it, stop that master, delete the outdated one from its data directory (" + some(stale) + "), and start it"
 		}
 		out = append(out, Finding{Code: FewCopies, Severity: Warning, hold: copyHold, What: "a copy is missing of " + count(len(few), "volume") + ": " + some(few),
-			Why: "a master that shall have one does not answer, is still copying, or has no space for it",
+			Why: "a master that shall have one does not answer, is still copying, or its disk is full or fails",
 			Fix: fix})
 	}
 	return out
+}
+
+func checkLocalVolumes(s *Sample, _ Previous) []Finding {
+	if len(s.Lost) == 0 {
+		return nil
+	}
+	return []Finding{{Code: VolumeAway, Severity: Error, hold: awayHold, What: "the data of " + count(len(s.Lost), "local volume") + " is lost: " + some(s.Lost),
+		Why: "the node that had it was removed; instances that use it wait", Fix: "have each begin empty: appliance volumes rm " + s.Lost[0]}}
 }
 
 // remedies says what to do if no complete copy can be reached.

@@ -9,6 +9,7 @@ const (
 	DiskWrites  Code = 4
 	DiskHangs   Code = 5
 	DiskRefuses Code = 6
+	DiskFails   Code = 7
 
 	ClockOffset Code = 10
 	ClockStep   Code = 11
@@ -52,7 +53,7 @@ var titles = map[Code]string{
 	DiskSpace: "the disk is almost full", DiskInodes: "the disk has few inodes left", DiskReserve: "the reserve file is gone",
 	DiskWrites: "the log's disk fails or is slow", ClockOffset: "the clock is wrong", ClockStep: "the clock jumped",
 	OpenFiles: "few file descriptors are left", OwnMemory: "the node uses much memory", MachineMemory: "the machine is short of memory",
-	Overload: "the machine is overloaded", DiskHangs: "the disk hangs", DiskRefuses: "the log's disk refuses writes",
+	Overload: "the machine is overloaded", DiskHangs: "the disk hangs", DiskRefuses: "the log's disk refuses writes", DiskFails: "the disk of volumes hangs or fails",
 	LeafCert: "the node's certificate was not renewed", CACert: "the cluster's CA expires soon", HostCert: "an app's certificate is not renewed", Tolerance: "the cluster tolerates too few losses of masters",
 	MastersAway: "the masters do not answer", StaleState: "the node has no contact with the masters", IDConflict: "two nodes use the same identity",
 	OldSnapshot: "there is no recent snapshot", DamagedFile: "a file is damaged", VolumeAway: "a volume is not available", OneCopy: "a volume has one copy only", OldBackup: "there is no recent backup", OtherVersion: "nodes run different versions", PartDown: "a part of the node does not work",

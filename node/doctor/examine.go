@@ -2,11 +2,11 @@ package doctor
 
 // own are the checks of a node by itself. Every node runs them; a checkup
 // collects their findings.
-var own = []func(*Sample, Previous) []Finding{checkDisks, checkLog, checkClock, checkLoad, checkFiles, checkMemory, checkCerts, checkState, checkSnapshot, checkDamage, checkUnserved, checkQuotas, checkImages, checkSecrets, checkParts}
+var own = []func(*Sample, Previous) []Finding{checkDisks, checkLog, checkVolumeDisk, checkClock, checkLoad, checkFiles, checkMemory, checkCerts, checkState, checkSnapshot, checkDamage, checkUnserved, checkQuotas, checkImages, checkSecrets, checkParts}
 
 // shared are the checks of the cluster. Nodes may see it differently; a checkup
 // reports what the node that was asked sees.
-var shared = []func(*Sample, Previous) []Finding{checkMasters, checkVolumes, checkBackup, checkVersions, checkNodes, checkLinks}
+var shared = []func(*Sample, Previous) []Finding{checkMasters, checkVolumes, checkLocalVolumes, checkBackup, checkVersions, checkNodes, checkLinks}
 
 // Examine returns the findings of a sample. previous gives the severities of
 // the findings that are open now, for hysteresis.

@@ -127,6 +127,15 @@ func checkLog(s *Sample, previous Previous) []Finding {
 	return nil
 }
 
+// checkVolumeDisk is for a disk that has only volumes. If the log is on it, too, that has its own findings.
+func checkVolumeDisk(s *Sample, _ Previous) []Finding {
+	if s.VolumeDiskFault == "" || s.Log.Failure != "" || s.Load.HungAt.Equal(s.Now) {
+		return nil
+	}
+	return []Finding{{Code: DiskFails, Severity: Error, What: DiskFails.Title(), Why: s.VolumeDiskFault + "; other masters serve the volumes of which they have a complete copy",
+		Fix: "on that machine, see whether the disk works: dmesg, smartctl; if it has to be mounted again or replaced, restart the service afterwards"}}
+}
+
 const fixHung = "on that machine, see whether the disk works: dmesg, smartctl; the master goes on by itself when it does"
 
 // HungDisk is the finding that a write to the disk of a master's log has not returned for seconds.

@@ -13,7 +13,8 @@ type Sample struct {
 	Node   string // name
 	Master bool
 
-	VolumeDisk Disk // may be another one than Disk
+	VolumeDisk      Disk   // may be another one than Disk
+	VolumeDiskFault string // why it cannot be written, unless it is full
 
 	Disk    Disk
 	Log     Log
@@ -31,6 +32,7 @@ type Sample struct {
 	Snapshot Snapshot
 	Damaged  []Damage
 	Volumes  []Volume
+	Lost     []string // local volumes whose node was removed
 	Unserved []VolumeFault
 	Quotas   []Quota  // of the volumes whose primary this node is
 	NoImage  []string // apps whose image no master has; only the leader tells

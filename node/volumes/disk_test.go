@@ -218,6 +218,9 @@ func TestMasterWithABadDiskHandsItsVolumesOver(t *testing.T) {
 			lost := make(chan error, 1)
 			go func() { lost <- all["mm1"].write(t, volume(), "during", []byte("x")) }()
 			eventually(t, "another master serves it", func() bool { return volume().Primary == "id-mm2" })
+			if fault := all["mm1"].DiskFault(); hang && !strings.Contains(fault, "has not written anything") || all["mm2"].DiskFault() != "" {
+				t.Errorf("the doctor is told %q", fault)
+			}
 			eventually(t, "and accepts writes", func() bool { return all["mm2"].write(t, volume(), "after", []byte("x")) == nil })
 			tree, end, err := all["mm2"].tree(t.Context(), volume())
 			if err != nil {

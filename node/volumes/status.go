@@ -147,6 +147,14 @@ func (v *Service) Faults() []doctor.VolumeFault {
 	return nil
 }
 
+// DiskFault says why the disk of this master's volumes hangs or fails; "" if it works, or is only full. It does not block.
+func (v *Service) DiskFault() string {
+	if err := v.server.DiskFault(); err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
 // PathStatus is the path of ServeStatus on every node.
 const PathStatus = "/rpc/volume/status"
 
