@@ -105,8 +105,8 @@ func (m *matcher) advise(all []model.Refusal) (cause, fix string) {
 		if m.Idle != "" {
 			return nearest.Detail, "let it run apps again; on " + m.Idle + ": appliance set --role master,agent"
 		}
-		if len(m.Pins) > 0 && m.Held == "" {
-			return nearest.Detail, m.adviseLocal(m.Pins[0])
+		if len(m.Pins) > 0 && len(m.Volumes) == 0 && m.Held == "" {
+			return m.adviseLocal()
 		}
 		if m.Held != "" {
 			return nearest.Detail, "wait for that one; to see its state: appliance ps"
@@ -121,17 +121,25 @@ func (m *matcher) advise(all []model.Refusal) (cause, fix string) {
 	return m.adviseAmount(nearest.Code, count)
 }
 
-// adviseLocal returns the fix for a task that cannot run on the node of its local volume.
-func (m *matcher) adviseLocal(v *model.Volume) string {
-	empty := "begin with an empty volume: appliance volumes rm " + v.Name
-	switch o := m.offer(v.Primary); {
-	case o == nil || o.Node.Status == model.NodeLeft:
-		return empty
-	case o.Node.Status == model.NodeReady && o.Node.Drain:
-		return "end the drain: appliance drain " + o.Node.Name + " --off"
-	default:
-		return "bring that node back; if its disk is lost: appliance nodes rm " + o.Node.Name + "; then " + empty
+// adviseLocal is advise for a task that cannot run on the node of its local volumes. It gives up only one whose node is away.
+func (m *matcher) adviseLocal() (cause, fix string) {
+	for _, v := range m.Pins {
+		empty := "begin with an empty volume: appliance volumes rm " + v.Name
+		switch o := m.offer(v.Primary); {
+		case o == nil || o.Node.Status == model.NodeLeft:
+			return m.whereIs(v), empty
+		case o.Node.Status != model.NodeReady:
+			return m.whereIs(v), "bring that node back; if its disk is lost: appliance nodes rm " + o.Node.Name + "; then " + empty
+		case o.Node.Drain:
+			return m.whereIs(v), "end the drain: appliance drain " + o.Node.Name + " --off"
+		}
 	}
+	own := m.refuse(m.offer(m.Pins[0].Primary))
+	cause = m.whereIs(m.Pins[0]) + ", but " + own.Detail
+	if own.Code == model.RefusedVolume {
+		return cause, "mount only local volumes of one node; appliance volumes cp copies their files"
+	}
+	return cause, "let the app run there: change its constraints, or the attributes of the node"
 }
 
 func (m *matcher) adviseEnvironment(r model.Refusal) (cause, fix string) {

@@ -309,5 +309,28 @@ func TestAdviceForLocalVolumes(t *testing.T) {
 		if e := Explain(tasks, []Offer{agent("a", 9), drained, down}, now); e == nil || e.Fix != want {
 			t.Errorf("%s: %+v", node, e)
 		}
+		tasks[0].Pins = slices.Insert(tasks[0].Pins, 0, &model.Volume{Name: "intact", Primary: "a", Local: true})
+		if e := Explain(tasks, []Offer{agent("a", 9), drained, down}, now); e == nil || e.Fix != want {
+			t.Errorf("%s, beside a volume that is there: %+v", node, e)
+		}
+	}
+}
+
+func TestNoAdviceGivesUpALocalVolumeWhoseNodeWorks(t *testing.T) {
+	for want, change := range map[string]func(*Pending){
+		"v is on the disk of a, but volume w is on the disk of b": func(p *Pending) {
+			p.Pins = append(p.Pins, &model.Volume{Name: "w", Primary: "b", Local: true})
+		},
+		"v is on the disk of a, but ": func(p *Pending) {
+			p.Spec.Constraints = []model.Constraint{{Attribute: "hostname", Operator: "IS", Value: "b"}}
+		},
+		"volume shared is not ready": func(p *Pending) { p.Volumes = []string{"shared"} },
+	} {
+		tasks := queue(model.AppSpec{}, 1)
+		tasks[0].Pins = []*model.Volume{{Name: "v", Primary: "a", Local: true}}
+		change(&tasks[0])
+		if e := Explain(tasks, []Offer{agent("a", 9), agent("b", 9)}, now); e == nil || !strings.Contains(e.Cause, want) || strings.Contains(e.Fix, " rm ") {
+			t.Errorf("%s: %+v", want, e)
+		}
 	}
 }

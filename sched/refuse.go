@@ -47,8 +47,7 @@ func (m *matcher) refuse(o *Offer) model.Refusal {
 	case len(m.Volumes) > 0:
 		return no(model.RefusedVolume, "volume %s is not ready", strings.Join(m.Volumes, ", "))
 	case m.elsewhere(n) != nil:
-		v := m.elsewhere(n)
-		return no(model.RefusedVolume, "volume %s is on the disk of %s", v.Name, m.describe(v.Primary))
+		return no(model.RefusedVolume, "%s", m.whereIs(m.elsewhere(n)))
 	case m.Held != "":
 		return no(model.RefusedVolume, "%s", m.Held)
 	case short(want.CPUs, o.Free.CPUs):
@@ -67,6 +66,11 @@ func (m *matcher) refuse(o *Offer) model.Refusal {
 		return no(model.RefusedBackoff, "%d tasks failed in a row, next try at %s", m.App.Failures, m.App.RetryAt.UTC().Format("15:04:05Z"))
 	}
 	return model.Refusal{}
+}
+
+// whereIs describes the place of a local volume.
+func (m *matcher) whereIs(v *model.Volume) string {
+	return "volume " + v.Name + " is on the disk of " + m.describe(v.Primary)
 }
 
 // describe returns the name of a node, and why it takes no tasks.
