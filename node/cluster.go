@@ -33,12 +33,17 @@ var _ api.Checkups = apiCluster{} // the API checks for it at run time
 
 func (n *Node) apiCluster() apiCluster { return apiCluster{n.checkup, n.logs, n.shell, n} }
 
-func (c apiCluster) Self() string           { return c.n.cfg.ID }
-func (c apiCluster) Leader() string         { return c.n.ready.Leader() }
-func (c apiCluster) Fresh() bool            { return c.n.core.Fresh() }
-func (c apiCluster) Alive(node string) bool { return c.n.members.Alive(node) }
-func (c apiCluster) VIPHolder() string      { return c.n.vip.Holder() }
-func (c apiCluster) Votes() []string        { return c.n.voters() }
+func (c apiCluster) Self() string      { return c.n.cfg.ID }
+func (c apiCluster) Leader() string    { return c.n.ready.Leader() }
+func (c apiCluster) Fresh() bool       { return c.n.core.Fresh() }
+func (c apiCluster) VIPHolder() string { return c.n.vip.Holder() }
+func (c apiCluster) Votes() []string   { return c.n.voters() }
+
+// Alive takes a node that gossip has never found, as after a restart, for alive only while the log has it as ready.
+func (c apiCluster) Alive(node string) bool {
+	row := state.Nodes.Get(c.n.store.Snapshot(), node)
+	return c.n.members.Answers(node) || row != nil && row.Status == model.NodeReady && c.n.members.Alive(node)
+}
 
 // pingTime limits ping.
 const pingTime = 2 * time.Second

@@ -32,7 +32,7 @@ func (c *Service) Net() api.Net {
 			continue
 		}
 		names[m.ID] = m.Name
-		node := api.NetNode{Name: m.Name, Role: m.Role, Alive: c.Members.Alive(m.ID)}
+		node := api.NetNode{Name: m.Name, Role: m.Role, Alive: c.Members.Answers(m.ID)}
 		if row, ok := rows[m.ID]; ok {
 			addRow(&node, row, now)
 		}
