@@ -13,7 +13,8 @@ import (
 
 // innerMounts follows what a container has mounted inside its volumes. The kernel removes such a mount without an error when
 // its mount point is replaced or removed from outside, or another host renames a directory above it. The app would go on with
-// the files of the outer volume.
+// the files of the outer volume. Directories of the host do not count: there the outer one mostly has the same file, and each
+// editor would end the instance.
 type innerMounts struct {
 	paths []string
 	seen  []*mountinfo.Info // nil before the first look
@@ -21,7 +22,7 @@ type innerMounts struct {
 
 func newInnerMounts(spec *model.AppSpec) *innerMounts {
 	return &innerMounts{paths: slices.DeleteFunc(spec.MountPoints(), func(at string) bool {
-		return !slices.ContainsFunc(spec.Volumes, func(v model.VolumeMount) bool { return strings.HasPrefix(at, v.Path+"/") })
+		return !slices.ContainsFunc(spec.Volumes, func(v model.VolumeMount) bool { return v.HostPath == "" && strings.HasPrefix(at, v.Path+"/") })
 	})}
 }
 
