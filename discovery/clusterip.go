@@ -3,7 +3,6 @@ package discovery
 import (
 	"net/netip"
 	"path"
-	"slices"
 	"strings"
 
 	"appliance/raft/model"
@@ -37,11 +36,11 @@ func takeClusterIPs(prev clusterIPs, snap *state.Snapshot) clusterIPs {
 			continue
 		}
 		out.byApp[a.ID], out.byIP[ip] = ip, a.ID
-		name(out.byName, AppDomain(a.ID), ip)
+		name(out.byName, model.AppDomain(a.ID), ip)
 		name(out.byName, model.ServiceName(a.ID), ip)
 		if rel := state.Releases.Get(snap, model.ReleaseKey(a.ID, a.Release)); rel != nil {
 			for _, alias := range rel.Spec.Aliases {
-				name(aliases, alias+"."+AppDomain(path.Dir(a.ID)), ip)
+				name(aliases, alias+"."+model.AppDomain(path.Dir(a.ID)), ip)
 			}
 		}
 	}
@@ -49,15 +48,6 @@ func takeClusterIPs(prev clusterIPs, snap *state.Snapshot) clusterIPs {
 		name(out.byName, alias, ip)
 	}
 	return out
-}
-
-// AppDomain returns an app's name in DNS: its id from the end, so that
-// "/test/shop/db" is "db.shop.test". For a group of apps it is the domain in
-// which they find each other.
-func AppDomain(id string) string {
-	parts := strings.Split(strings.Trim(id, "/"), "/")
-	slices.Reverse(parts)
-	return strings.Join(parts, ".")
 }
 
 // ClusterIP returns the address of an app.

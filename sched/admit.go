@@ -1,6 +1,7 @@
 package sched
 
 import (
+	"cmp"
 	"iter"
 	"math"
 	"time"
@@ -18,7 +19,7 @@ func Admit(s *state.Snapshot, spec *model.AppSpec) error {
 	if err != nil {
 		return err
 	}
-	if err := admitSecrets(s, env.Name, spec); err != nil {
+	if err := cmp.Or(admitName(s, spec.ID), admitSecrets(s, env.Name, spec)); err != nil {
 		return err
 	}
 	if spec.Instances == 0 {
@@ -69,11 +70,29 @@ func existingVolumes(s *state.Snapshot, spec *model.AppSpec) iter.Seq2[model.Vol
 	}
 }
 
+// admitName refuses a new app that would share a name in DNS or in the catalog with another one, and so its connections:
+// /test/shop-db and /test/db.shop both have one of /test/shop/db.
+func admitName(s *state.Snapshot, id string) error {
+	if state.Apps.Get(s, id) != nil {
+		return nil
+	}
+	for _, nameOf := range []func(string) string{model.ServiceName, model.AppDomain} {
+		name := nameOf(id)
+		for other := range state.Apps.All(s) {
+			if nameOf(other.ID) == name {
+				return model.Errorf(model.CodeConflict, "%s would get connections that are meant for %s", id, other.ID).Because("both have the name %s", name).
+					Try("choose another name, or remove the other app first: appliance stop %s", other.ID)
+			}
+		}
+	}
+	return nil
+}
+
 // admitLocal refuses a writer that expects copies and backups of a volume that has none, or the reverse, and a
 // size that would have no effect.
 func admitLocal(s *state.Snapshot, spec *model.AppSpec) error {
 	for m, v := range existingVolumes(s, spec) {
-		if m.Size > 0 && v.Local && v.MaxBytes == 0 {
+		if m.Size > 0 && !m.ReadOnly && v.Local && v.MaxBytes == 0 {
 			return model.Errorf(model.CodeConflict, "volume %s exists already, without a size", v.Name).Because("it is a plain directory, which cannot have a limit").
 				Try("leave size out, use another name, or delete the volume with its data first: appliance volumes rm %s", v.Name)
 		}

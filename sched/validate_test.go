@@ -186,6 +186,9 @@ func TestAdmit(t *testing.T) {
 	}
 	put(&command.PutEnvironment{Environment: model.Environment{Name: "new", Selector: map[string]string{"env": "new"}}})
 	put(&command.RegisterNode{Node: model.Node{ID: "ms3", Name: "ms3", Role: model.RoleAgent, Attributes: map[string]string{"env": "new"}}})
+	for _, id := range []string{"/test/shop/db", "/test/old/db", "/test/old-db"} {
+		put(&command.CreateRelease{Release: model.Release{App: id, Spec: model.AppSpec{ID: id, Image: "a"}}})
+	}
 	for _, c := range []struct {
 		name string
 		spec model.AppSpec
@@ -194,6 +197,10 @@ func TestAdmit(t *testing.T) {
 	}{
 		{"fits", model.AppSpec{ID: "/test/a", Instances: 9, Resources: model.Resources{CPUs: 2}}, "", ""},
 		{"environment", model.AppSpec{ID: "/prod/a", Instances: 1}, model.CodeNotFound, "no environment"},
+		{"name in the catalog", model.AppSpec{ID: "/test/shop-db"}, model.CodeConflict, "both have the name shop-db-test"},
+		{"name in DNS", model.AppSpec{ID: "/test/db.shop"}, model.CodeConflict, "both have the name db.shop.test"},
+		{"name in another environment", model.AppSpec{ID: "/new/shop-db"}, "", ""},
+		{"apps that have one name already", model.AppSpec{ID: "/test/old-db"}, "", ""},
 		{"too big", model.AppSpec{ID: "/test/a", Instances: 1, Resources: model.Resources{CPUs: 3}}, model.CodeUnplaceable, "free is 2 on ms"},
 		{"unique", model.AppSpec{ID: "/test/a", Instances: 3, Constraints: []model.Constraint{{Attribute: "hostname", Operator: "UNIQUE"}}}, model.CodeUnplaceable, "UNIQUE"},
 		{"unique fits", model.AppSpec{ID: "/test/a", Instances: 2, Resources: model.Resources{CPUs: 2}, Constraints: []model.Constraint{{Attribute: "hostname", Operator: "UNIQUE"}}}, "", ""},

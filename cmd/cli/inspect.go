@@ -153,7 +153,7 @@ func printReleases(p *ui.Printer, releases []model.Release) {
 	var reached []string
 	for _, port := range last.Spec.Ports {
 		if n := port.ClusterPort(); n != 0 {
-			reached = append(reached, net.JoinHostPort(discovery.AppDomain(last.App), strconv.Itoa(n)))
+			reached = append(reached, net.JoinHostPort(model.AppDomain(last.App), strconv.Itoa(n)))
 		}
 	}
 	if len(reached) > 0 {

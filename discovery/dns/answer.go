@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"appliance/discovery"
+	"appliance/raft/model"
 
 	"github.com/miekg/dns"
 )
@@ -298,7 +299,7 @@ func (s *Server) pointer(m *dns.Msg, q dns.Question, name string) bool {
 	name = ""
 	switch target := s.view(t).byAddr[addr]; {
 	case t.AppAt(addr) != "":
-		name = discovery.AppDomain(t.AppAt(addr)) + ".virtual." + s.cfg.Domain
+		name = model.AppDomain(t.AppAt(addr)) + ".virtual." + s.cfg.Domain
 	case target.node != "":
 		name = s.nodeName(target.node)
 	case target.service != "":

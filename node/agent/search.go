@@ -3,7 +3,7 @@ package agent
 import (
 	"path"
 
-	"appliance/discovery"
+	"appliance/raft/model"
 )
 
 // maxSearch is how many search domains old resolvers read (resolv.conf(5)).
@@ -19,7 +19,7 @@ var resolverOptions = []string{"timeout:1", "attempts:3"}
 func searchDomains(app string) []string {
 	var out []string
 	for group := path.Dir(app); len(group) > 1 && len(out) < maxSearch; group = path.Dir(group) {
-		out = append(out, discovery.AppDomain(group)+".virtual.consul")
+		out = append(out, model.AppDomain(group)+".virtual.consul")
 	}
 	return out
 }

@@ -380,3 +380,12 @@ func ServiceName(id string) string {
 	}
 	return strings.ReplaceAll(name, "/", "-") + "-" + env
 }
+
+// AppDomain returns an app's name in DNS: its id from the end, so that
+// "/test/shop/db" is "db.shop.test". For a group of apps it is the domain in
+// which they find each other.
+func AppDomain(id string) string {
+	parts := strings.Split(strings.Trim(id, "/"), "/")
+	slices.Reverse(parts)
+	return strings.Join(parts, ".")
+}
