@@ -94,7 +94,7 @@ func (s *Service) Restore(ctx context.Context, p Place, what Selection, report f
 		if what.Volume != "" {
 			restore = r.volume
 		}
-		return s.Volumes.ExplainFull(restore(ctx, &out)) // the repository is only read
+		return s.Volumes.ExplainFull(restore(ctx, &out)) // no error of a write to the repository counts
 	})
 	if c := state.Clusters.Get(s.Store.Snapshot(), out.ClusterID); c != nil && c.BackedUp.Equal(out.Time) && (len(out.Damaged) > 0 || errors.Is(err, restic.ErrDamaged)) {
 		s.failed(ctx, p, out.Backup, "a restore has found that one damaged: "+out.ID+" in "+p.Repository) // the doctor would still count on it

@@ -90,13 +90,21 @@ func TestPackThatCannotBeReadIsDamaged(t *testing.T) {
 	})
 }
 
-// The check of the next backup may read other packs.
-func TestDamageThatPruneFindsIsStoredAgain(t *testing.T) {
+func TestDamageThatARestoreFindsIsStoredAgain(t *testing.T) {
 	d, want := Dir(t.TempDir()), map[string][]byte{"a": random(1, 1<<10)}
-	r := create(t, d)
-	old := mustBackup(t, r, map[string][]byte{"a": want["a"], "b": random(2, 1<<16)})
-	mustBackup(t, r, want)
-	name, offset := packOf(t, d, want["a"])
+	made := mustBackup(t, create(t, d), want)
+	flipIn(t, d, want["a"])
+	if _, err := restore(reopen(t, d), made); !errors.Is(err, ErrDamaged) {
+		t.Error(err)
+	}
+	next := mustBackup(t, reopen(t, d), want)
+	check(t, reopen(t, d), next, want)
+}
+
+// flipIn damages the piece with a content.
+func flipIn(t *testing.T, d Dir, content []byte) {
+	t.Helper()
+	name, offset := packOf(t, d, content)
 	raw, err := os.ReadFile(d.path(name))
 	if err != nil {
 		t.Fatal(err)
@@ -105,6 +113,15 @@ func TestDamageThatPruneFindsIsStoredAgain(t *testing.T) {
 	if err := os.WriteFile(d.path(name), raw, 0o600); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// The check of the next backup may read other packs.
+func TestDamageThatPruneFindsIsStoredAgain(t *testing.T) {
+	d, want := Dir(t.TempDir()), map[string][]byte{"a": random(1, 1<<10)}
+	r := create(t, d)
+	old := mustBackup(t, r, map[string][]byte{"a": want["a"], "b": random(2, 1<<16)})
+	mustBackup(t, r, want)
+	flipIn(t, d, want["a"])
 	if err := reopen(t, d).Prune(t.Context(), []Snapshot{old}); !errors.Is(err, ErrDamaged) {
 		t.Error(err)
 	}

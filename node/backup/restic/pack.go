@@ -139,7 +139,8 @@ func (s source) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Read returns the content of a file. Errors wrap ErrDamaged if that is not what was written.
+// Read returns the content of a file. Errors wrap ErrDamaged if that is not what was written; that pack is marked then,
+// if possible, so that the next backup stores its pieces again.
 func (r *Repository) Read(ctx context.Context, f File) io.Reader {
 	return &reader{ctx: ctx, r: r, left: f.Pieces, size: f.Size}
 }
@@ -169,8 +170,12 @@ type reader struct {
 func (f *reader) next() ([]byte, error) {
 	id := f.left[0]
 	plain, err := f.r.load(f.ctx, id)
-	if f.lost == nil || !errors.Is(err, ErrDamaged) || f.r.index == nil {
+	if !errors.Is(err, ErrDamaged) || f.r.index == nil {
 		return plain, err
+	}
+	_ = f.r.markDamaged(f.ctx, id) // the storage may be read-only
+	if f.lost == nil {
+		return nil, err
 	}
 	at := f.r.index.pieces[id]
 	size := cmp.Or(int64(at.plain), int64(at.length)-overhead)
