@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"appliance/cmd/cli/ui"
+	"appliance/cmd/rollout"
 	"appliance/node/api"
 	"appliance/raft/model"
 
@@ -110,9 +111,7 @@ promoted one after the other, first those that were deployed first.`,
 				return err
 			}
 			if p != nil {
-				return a.changeProject(cmd.Context(), p, "/promote", func(app api.AppView) any {
-					return &api.PromoteRequest{App: app.Name, From: req.From, To: req.To, RolloutAt: p.now}
-				})
+				return a.promoteProject(cmd.Context(), p, req.From, req.To)
 			}
 			return a.change(cmd.Context(), "/promote", &req, detach)
 		},
@@ -122,6 +121,19 @@ promoted one after the other, first those that were deployed first.`,
 	cmd.Flags().IntVarP(&instances, "instances", "n", 0, "number of instances (default: unchanged, or as in the source)")
 	cmd.Flags().BoolVarP(&detach, "detach", "d", false, "do not wait for the result")
 	return cmd
+}
+
+func (a *app) promoteProject(ctx context.Context, p *running, from, to string) error {
+	c, err := a.client()
+	if err == nil {
+		err = rollout.CheckPromotion(ctx, c, p.id, to)
+	}
+	if err != nil {
+		return err
+	}
+	return a.changeProject(ctx, p, "/promote", func(app api.AppView) any {
+		return &api.PromoteRequest{App: app.Name, From: from, To: to, RolloutAt: p.now}
+	})
 }
 
 func (a *app) scaleCmd() *cobra.Command {

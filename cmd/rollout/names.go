@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
 	"net/url"
 	"path"
@@ -11,67 +12,99 @@ import (
 	"appliance/raft/model"
 )
 
-// checkNames refuses a project that would take a secret or a volume of another one. Their names begin with that of the
-// project and a dash, so db-data of the project shop is also data of shop-db.
+// ownNames are the secrets and volumes of a project whose names were made from its own and a dash. So db-data of the project
+// shop is also data of shop-db.
+type ownNames struct {
+	project, env     string
+	secrets, volumes []string // the latter with {env}
+}
+
+// checkNames refuses a project that would take a secret or a volume of another one. apps are all of the cluster.
 func (p *Project) checkNames(ctx context.Context, apps []api.AppView) error {
-	for _, other := range apps {
-		project := path.Dir(other.ID)
-		if other.Env != p.Env || !strings.HasPrefix(project, p.ID()+"-") && !strings.HasPrefix(p.ID(), project+"-") {
-			continue
-		}
-		spec, err := p.presentSpec(ctx, other)
-		if err != nil {
-			return err
-		}
-		for _, s := range p.Secrets {
-			if spec.Labels[secretLabel+s.Name] != "" {
-				return model.Errorf(model.CodeConflict, "%s would replace the secret %s", p.Name, s.Name).Because("%s has one of its own with this name", other.ID).
-					Try("give the secret or the project another name; to use that of the other project, write: external: true, name: %s", s.Name)
+	own := ownNames{project: p.Name, env: p.Env, volumes: p.Volumes}
+	for _, s := range p.Secrets {
+		own.secrets = append(own.secrets, s.Name)
+	}
+	return own.check(ctx, p.API, apps)
+}
+
+// CheckPromotion refuses to promote the project with an id if it would get a secret or a volume of another project in env.
+func CheckPromotion(ctx context.Context, c API, id, env string) error {
+	var apps []api.AppView
+	if err := c.Get(ctx, "/apps", &apps); err != nil {
+		return err
+	}
+	own := ownNames{env: env}
+	_, own.project = model.SplitAppID(id)
+	if !slices.ContainsFunc(apps, own.resembles) {
+		return nil
+	}
+	promoted, err := releasesOf(ctx, c, apps, func(a api.AppView) bool { return model.Within(a.ID, id) })
+	if err != nil {
+		return err
+	}
+	for _, r := range promoted {
+		for label := range r.Spec.Labels {
+			if name, ok := strings.CutPrefix(label, secretLabel); ok {
+				own.secrets = append(own.secrets, name)
 			}
 		}
-		if err := p.checkVolumesOf(ctx, other.ID, spec); err != nil {
-			return err
+		for _, m := range cmp.Or(r.Template, &r.Spec).Volumes {
+			if strings.HasPrefix(m.Name, own.project+"-") && strings.HasSuffix(m.Name, "-{env}") {
+				own.volumes = append(own.volumes, m.Name)
+			}
+		}
+	}
+	return own.check(ctx, c, apps)
+}
+
+// resembles reports whether an app is of another project that may have one of the names.
+func (n ownNames) resembles(a api.AppView) bool {
+	id, other := model.AppID(n.env, n.project), path.Dir(a.ID)
+	return a.Env == n.env && (strings.HasPrefix(other, id+"-") || strings.HasPrefix(id, other+"-"))
+}
+
+// check returns an error for a name that another project has. A volume that this one mounts already is its own: the other
+// one has then named it on purpose.
+func (n ownNames) check(ctx context.Context, c API, apps []api.AppView) error {
+	others, err := releasesOf(ctx, c, apps, n.resembles)
+	if err != nil || len(others) == 0 {
+		return err
+	}
+	own, err := releasesOf(ctx, c, apps, func(a api.AppView) bool { return model.Within(a.ID, model.AppID(n.env, n.project)) })
+	if err != nil {
+		return err
+	}
+	for _, name := range n.secrets {
+		if i := slices.IndexFunc(others, func(r model.Release) bool { return r.Spec.Labels[secretLabel+name] != "" }); i >= 0 {
+			return model.Errorf(model.CodeConflict, "%s cannot have the secret %s", n.project, name).Because("%s has one of its own with this name", others[i].App).
+				Try("give the secret or the project another name; to use that of the other project, write: external: true, name: %s", name)
+		}
+	}
+	for _, name := range n.volumes {
+		name = strings.ReplaceAll(name, "{env}", n.env)
+		mounts := func(r model.Release) bool {
+			return slices.ContainsFunc(r.Spec.Volumes, func(m model.VolumeMount) bool { return m.Name == name })
+		}
+		if i := slices.IndexFunc(others, mounts); i >= 0 && !slices.ContainsFunc(own, mounts) {
+			return model.Errorf(model.CodeConflict, "%s cannot have the volume %s", n.project, name).Because("%s has its data there", others[i].App).
+				Try("give the volume or the project another name; to use it in both projects, write at the volume: name: %s", name)
 		}
 	}
 	return nil
 }
 
-// checkVolumesOf is the part of checkNames for the volumes of another app. Those that the project mounts already are its
-// own: the other one has then named them on purpose.
-func (p *Project) checkVolumesOf(ctx context.Context, id string, spec *model.AppSpec) error {
-	var both []string
-	for _, name := range p.Volumes {
-		if name = strings.ReplaceAll(name, "{env}", p.Env); mounts(spec, name) {
-			both = append(both, name)
+// releasesOf returns the present releases of the apps that are wanted.
+func releasesOf(ctx context.Context, c API, apps []api.AppView, wanted func(api.AppView) bool) (out []model.Release, err error) {
+	for _, app := range apps {
+		if !wanted(app) {
+			continue
 		}
-	}
-	for _, app := range p.apps {
-		if len(both) == 0 {
-			break
+		var all []model.Release
+		if err := c.Get(ctx, "/releases?app="+url.QueryEscape(app.ID), &all); err != nil {
+			return nil, err
 		}
-		own, err := p.presentSpec(ctx, app)
-		if err != nil {
-			return err
-		}
-		both = slices.DeleteFunc(both, func(name string) bool { return mounts(own, name) })
+		out = append(out, slices.DeleteFunc(all, func(r model.Release) bool { return r.Version != app.Release })...)
 	}
-	if len(both) == 0 {
-		return nil
-	}
-	return model.Errorf(model.CodeConflict, "%s would get the volume %s", p.Name, both[0]).Because("%s has its data there", id).
-		Try("give the volume or the project another name; to use it in both projects, write at the volume: name: %s", both[0])
-}
-
-func mounts(spec *model.AppSpec, volume string) bool {
-	return slices.ContainsFunc(spec.Volumes, func(m model.VolumeMount) bool { return m.Name == volume })
-}
-
-// presentSpec returns the spec of an app's present release; an empty one if the app is gone.
-func (p *Project) presentSpec(ctx context.Context, app api.AppView) (*model.AppSpec, error) {
-	var releases []model.Release
-	err := p.API.Get(ctx, "/releases?app="+url.QueryEscape(app.ID), &releases)
-	if i := slices.IndexFunc(releases, func(r model.Release) bool { return r.Version == app.Release }); i >= 0 {
-		return &releases[i].Spec, err
-	}
-	return &model.AppSpec{}, err
+	return out, nil
 }
