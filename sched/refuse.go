@@ -79,7 +79,7 @@ func (m *matcher) describe(node string) string {
 	switch {
 	case o == nil && m.Idle != "":
 		return m.Idle + ", which runs no apps"
-	case o == nil:
+	case o == nil || o.Node.Status == model.NodeLeft:
 		return "a node that was removed"
 	case o.Node.Status != model.NodeReady:
 		return fmt.Sprintf("%s, which is %s", o.Node.Name, o.Node.Status)

@@ -346,6 +346,7 @@ func (c *converter) service(s *types.ServiceConfig) Service {
 		out.portless = nil
 	}
 	c.dropped(s, &spec, &out.Spec)
+	c.decimalModes(s, &out.Spec)
 	out.External = c.external(&out.Spec)
 	out.choosePorts()
 	return out

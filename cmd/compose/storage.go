@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"io/fs"
 	"maps"
 	"path"
 	"regexp"
@@ -176,6 +177,15 @@ func (c *converter) dropped(s *types.ServiceConfig, before, after *model.AppSpec
 	for _, v := range s.Volumes {
 		if _, has := c.settings[v.Source]; has && listsVolumes(s) {
 			c.warn(s.Name, "%s of the volume %s has no effect, because that of the service has volumes", Extension, v.Source)
+		}
+	}
+}
+
+// decimalModes warns of the modes of chmod(1) that are valid as decimal numbers, too. Compose reads them like that.
+func (c *converter) decimalModes(s *types.ServiceConfig, spec *model.AppSpec) {
+	for _, f := range spec.ContainerOptions().Files {
+		if slices.Contains([]uint32{400, 440, 444, 500}, f.Mode) {
+			c.warn(s.Name, "mode %d of %s is a decimal number, and means %v: write 0%[1]d", f.Mode, f.Target(), fs.FileMode(f.Mode))
 		}
 	}
 }

@@ -165,6 +165,20 @@ func TestImpossibleSecrets(t *testing.T) {
 	}
 }
 
+func TestDecimalModesOfFilesGetAWarning(t *testing.T) {
+	_, p := convert(t, `
+services:
+  web: {image: x, secrets: [{source: s, mode: 400}], configs: [{source: c, mode: 0440}]}
+  db: {image: x, x-appliance: {container: {files: [{path: /a, content: a, mode: 440}]}}}
+secrets: {s: {file: s}}
+configs: {c: {content: c}}
+`, "s", "s")
+	if want := []string{"db: mode 440 of /a is a decimal number, and means -rw-rwx---: write 0440",
+		"web: mode 400 of /run/secrets/s is a decimal number, and means -rw--w----: write 0400"}; !reflect.DeepEqual(p.Warnings, want) {
+		t.Errorf("%q", p.Warnings)
+	}
+}
+
 func TestExternalVolumesAreThoseThatAreMounted(t *testing.T) {
 	services, _ := convert(t, `
 services:
