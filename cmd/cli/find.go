@@ -12,7 +12,8 @@ import (
 // findApp returns the id of the app or project that is meant by a name, for commands that change nothing: the
 // environment may be left out if only one has an app of that name. It returns "" if there is none.
 func findApp(ctx context.Context, c *Client, name, env string) (string, error) {
-	if env != "" && !strings.HasPrefix(name, env+"_") || strings.HasPrefix(name, "/") { // that is how the id of a task begins
+	task := strings.HasPrefix(name, env+"_") // see deploy.TaskID
+	if env != "" && !task || strings.HasPrefix(name, "/") {
 		return fullID(name, env), nil
 	}
 	var apps []api.AppView
