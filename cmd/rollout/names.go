@@ -29,6 +29,7 @@ func (p *Project) checkNames(ctx context.Context, apps []api.AppView) error {
 }
 
 // CheckPromotion refuses to promote the project with an id if it would get a secret or a volume of another project in env.
+// That error has CodeConflict; others are those of the API. It changes nothing.
 func CheckPromotion(ctx context.Context, c API, id, env string) error {
 	var apps []api.AppView
 	if err := c.Get(ctx, "/apps", &apps); err != nil {

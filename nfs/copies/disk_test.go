@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -90,5 +91,24 @@ func TestOldCopyStaysIfTheNewOneCannotTakeItsPlace(t *testing.T) {
 		if refusal != 0 && !errors.Is(err, refusal) || !store.Exists(filepath.Join(dir, "v", "store")) {
 			t.Fatalf("%v: no error, or no copy after %v", refusal, err)
 		}
+	}
+}
+
+// The primary tries twice a second, also on a disk that is dead for good.
+func TestDamagedCopyIsLoggedOnce(t *testing.T) {
+	dir, log := t.TempDir(), new(strings.Builder)
+	if err := os.WriteFile(filepath.Join(dir, volumeFile), nil, 0o600); err != nil { // without its data
+		t.Fatal(err)
+	}
+	y := New(dir, 0, nil, slog.New(slog.NewTextHandler(log, nil)))
+	for range 3 {
+		here, there := net.Pipe()
+		there.Close()
+		if y.Receive(here) == nil {
+			t.Fatal("a closed connection has made a copy")
+		}
+	}
+	if n := strings.Count(log.String(), "is damaged"); n != 1 {
+		t.Errorf("%d times:\n%s", n, log)
 	}
 }

@@ -27,6 +27,7 @@ import (
 
 	"appliance/nfs/client"
 	"appliance/nfs/rpc"
+	"appliance/raft/mounts"
 
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
@@ -340,7 +341,7 @@ func mountAt(target string) *mountinfo.Info {
 	if dir, err := filepath.EvalSymlinks(filepath.Dir(target)); err == nil { // as in the kernel's list
 		target = filepath.Join(dir, filepath.Base(target))
 	}
-	for _, m := range slices.Backward(mountsOf("self", mountinfo.FSTypeFilter(fuseType, "nfs", "nfs4"))) {
+	for _, m := range slices.Backward(mounts.Of("self", mountinfo.FSTypeFilter(fuseType, "nfs", "nfs4"))) {
 		if m.Mountpoint == target {
 			return m
 		}
@@ -353,7 +354,7 @@ func mountAt(target string) *mountinfo.Info {
 // container started, that has the host's directory under it instead, which counts as well.
 func (s Spec) LostBy(pid int) bool {
 	own, alive := mountAt(s.Target), Status{Spec: s}.alive()
-	return slices.ContainsFunc(mountsOf(strconv.Itoa(pid), nil), func(m *mountinfo.Info) bool {
+	return slices.ContainsFunc(mounts.Of(strconv.Itoa(pid), nil), func(m *mountinfo.Info) bool {
 		if m.FSType != fuseType {
 			return s.bindsMountPoint(m)
 		}
@@ -370,17 +371,6 @@ func (s Spec) LostBy(pid int) bool {
 func (s Spec) bindsMountPoint(m *mountinfo.Info) bool {
 	end := filepath.Join("/", filepath.Base(filepath.Dir(s.Target)), filepath.Base(s.Target))
 	return strings.Contains(m.Root+"/", end+"/")
-}
-
-// mountsOf returns the mounts of a process; none if it has ended.
-func mountsOf(process string, filter mountinfo.FilterFunc) []*mountinfo.Info {
-	f, err := os.Open("/proc/" + process + "/mountinfo")
-	if err != nil {
-		return nil
-	}
-	defer f.Close()
-	all, _ := mountinfo.GetMountsFromReader(f, filter)
-	return all
 }
 
 // lock validates the spec and locks out other mounts and releases of its target. Each target has one byte of a file: its

@@ -1,12 +1,12 @@
 package agent
 
 import (
-	"fmt"
-	"os"
 	"slices"
+	"strconv"
 	"strings"
 
 	"appliance/raft/model"
+	"appliance/raft/mounts"
 
 	"github.com/moby/sys/mountinfo"
 )
@@ -32,12 +32,7 @@ func (m *innerMounts) lost(pid int) string {
 	if len(m.paths) == 0 {
 		return ""
 	}
-	f, err := os.Open(fmt.Sprintf("/proc/%d/mountinfo", pid))
-	if err != nil {
-		return ""
-	}
-	defer f.Close()
-	now, _ := mountinfo.GetMountsFromReader(f, nil) // none after an error
+	now := mounts.Of(strconv.Itoa(pid), nil)
 	if m.seen == nil {
 		m.seen = slices.DeleteFunc(now, func(i *mountinfo.Info) bool { return !slices.Contains(m.paths, i.Mountpoint) })
 		return ""

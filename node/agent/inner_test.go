@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"syscall"
 	"testing"
 
@@ -50,5 +51,14 @@ func TestMountsInsideAVolumeThatAreLost(t *testing.T) {
 				t.Errorf("it has lost %q, not %q", got, c.lost)
 			}
 		})
+	}
+}
+
+// An editor replaces the file that is both in a directory of the host and mounted over itself.
+func TestMountsInsideADirectoryOfTheHostAreNotWatched(t *testing.T) {
+	m := newInnerMounts(&model.AppSpec{Volumes: []model.VolumeMount{{HostPath: "/src", Path: "/app"}, {Name: "data", Path: "/data"}},
+		Container: &model.ContainerOptions{Files: []model.ContainerFile{{Path: "/app/conf"}, {Path: "/data/conf"}, {Path: "/data.conf"}}}})
+	if !slices.Equal(m.paths, []string{"/data/conf"}) {
+		t.Errorf("it watches %q", m.paths)
 	}
 }

@@ -305,7 +305,7 @@ func (s *Server) volumeViews(snap *state.Snapshot) []VolumeView {
 	for v := range state.Volumes.All(snap) {
 		view, n := VolumeView{Volume: v, PrimaryName: nodeName(snap, v.Primary)}, state.Nodes.Get(snap, v.Primary)
 		view.Removed = n == nil || n.Status == model.NodeLeft
-		view.Alive = !view.Removed && n.Status != model.NodeDown && s.Cluster.Alive(n.ID) // gossip knows only nodes that it has met
+		view.Alive = !view.Removed && n.Status != model.NodeDown && s.Cluster.Alive(n.ID)
 		for _, id := range v.InSync {
 			view.InSyncNames = append(view.InSyncNames, nodeName(snap, id))
 		}

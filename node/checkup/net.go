@@ -94,7 +94,7 @@ func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 		s.Leader = n.Name
 	}
 	s.Volumes, s.Backup = c.volumes(snap)
-	s.Lost = lostVolumes(snap)
+	s.LostLocal = lostVolumes(snap)
 	faults := c.faults(s.Now)
 	c.Cuts.note(faults, roles{leader: leader, voters: voters, answers: c.Members.Answers, master: func(id string) bool {
 		n := present(snap, id)

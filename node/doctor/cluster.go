@@ -233,11 +233,11 @@ func checkVolumes(s *Sample, _ Previous) []Finding {
 }
 
 func checkLocalVolumes(s *Sample, _ Previous) []Finding {
-	if len(s.Lost) == 0 {
+	if len(s.LostLocal) == 0 {
 		return nil
 	}
-	return []Finding{{Code: VolumeAway, Severity: Error, hold: awayHold, What: "the data of " + count(len(s.Lost), "local volume") + " is lost: " + some(s.Lost),
-		Why: "the node that had it was removed; instances that use it wait", Fix: "have each begin empty: appliance volumes rm " + s.Lost[0]}}
+	return []Finding{{Code: VolumeAway, Severity: Error, hold: awayHold, What: "the data of " + count(len(s.LostLocal), "local volume") + " is lost: " + some(s.LostLocal),
+		Why: "the node that had it was removed; instances that use it wait", Fix: "have each begin empty: appliance volumes rm " + s.LostLocal[0]}}
 }
 
 // remedies says what to do if no complete copy can be reached.

@@ -101,7 +101,7 @@ func TestExamine(t *testing.T) {
 		{"two of three copies", func(s *Sample) {
 			s.Volumes = []Volume{{Name: "notes", Alive: 2, Possible: 2, Wanted: 3}, {Name: "shop", Alive: 2, Possible: 2, Wanted: 3}}
 		}, "D056 warning"},
-		{"a local volume of a removed node", func(s *Sample) { s.Lost = []string{"db-0", "db-2"} }, "D052 error"},
+		{"a local volume of a removed node", func(s *Sample) { s.LostLocal = []string{"db-0", "db-2"} }, "D052 error"},
 		{"the disk of volumes fails", func(s *Sample) { s.VolumeDiskFault = "read-only file system" }, "D007 error"},
 		{"so does the log on it", func(s *Sample) { s.VolumeDiskFault, s.Log.Failure = "read-only file system", "the same" }, "D006 error"},
 		{"a lost image", func(s *Sample) { s.NoImage = []string{"/test/web"} }, "D058 error"},

@@ -26,22 +26,22 @@ type Sample struct {
 	Masters []Member
 	Leader  string // name; empty: none is known
 	// Contact is when a non-voter last heard from a master; zero on masters.
-	Contact  time.Time
-	Stale    bool // the local state may be outdated
-	Conflict string
-	Snapshot Snapshot
-	Damaged  []Damage
-	Volumes  []Volume
-	Lost     []string // local volumes whose node was removed
-	Unserved []VolumeFault
-	Quotas   []Quota  // of the volumes whose primary this node is
-	NoImage  []string // apps whose image no master has; only the leader tells
-	NoKey    []string // secrets whose key no master that answers has; only the leader tells
-	Backup   Backup
-	Version  string
-	Nodes    []Member // without those that have left
-	Parts    []Part   // only those that do not work
-	Links    []Link   // only broken ones
+	Contact   time.Time
+	Stale     bool // the local state may be outdated
+	Conflict  string
+	Snapshot  Snapshot
+	Damaged   []Damage
+	Volumes   []Volume
+	LostLocal []string // local volumes whose node was removed
+	Unserved  []VolumeFault
+	Quotas    []Quota  // of the volumes whose primary this node is
+	NoImage   []string // apps whose image no master has; only the leader tells
+	NoKey     []string // secrets whose key no master that answers has; only the leader tells
+	Backup    Backup
+	Version   string
+	Nodes     []Member // without those that have left
+	Parts     []Part   // only those that do not work
+	Links     []Link   // only broken ones
 }
 
 // Backup is the last complete backup of the cluster.

@@ -1,10 +1,11 @@
-// Package mounts finds and removes the mounts below a directory, so that deleting it does not delete their files.
+// Package mounts lists the mounts of processes, and removes those below a directory, so that deleting it does not delete their files.
 package mounts
 
 import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -12,6 +13,18 @@ import (
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
+
+// Of returns the mounts of a process, which is a number or "self", that pass a filter; nil lets all pass. There are none if
+// the process has ended or they cannot be read. It does not access the mounts.
+func Of(process string, filter mountinfo.FilterFunc) []*mountinfo.Info {
+	f, err := os.Open("/proc/" + process + "/mountinfo")
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	all, _ := mountinfo.GetMountsFromReader(f, filter)
+	return all
+}
 
 // Below returns the mount points below dir in this process's mount namespace, the newest first. The path may be relative and
 // have symbolic links; those of the result have neither. It does not access the mounts, which could wait for a server.
