@@ -179,7 +179,7 @@ func (w *walker) step(t *testing.T) {
 		func(d string) error { return os.Remove(d + dir) },
 		func(d string) error { return os.Rename(d+a, d+b) },
 		func(d string) error { return os.Link(d+a, d+b) },
-		func(d string) error { return os.Symlink(a, d+b) },
+		func(d string) error { return os.Symlink(filepath.Base(a), d+b) }, // a would lead to the root of the machine
 		func(d string) error { return os.Truncate(d+a, off) },
 		func(d string) error { return os.Chmod(d+a, 0o600|fs.FileMode(n%8)) },
 		func(d string) error { return os.Chtimes(d+a, time.Unix(off, 0), time.Unix(off, 5)) },
