@@ -8,6 +8,7 @@
 #           library sends the direction as four bytes, the highest first; the
 #           kernel wants one byte, and takes the first. Its log then says
 #           "attribute type 3 has an invalid length", also for Direction 0.
+# Later:    v0.4.0 sends one byte.
 # Output:   Direction 0: ct original
 #           Direction 1: ct original
 set -eu

@@ -9,7 +9,6 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
-	socket "github.com/mdlayher/netlink"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
@@ -54,21 +53,6 @@ func (c *ClusterIPs) Apply() error {
 	return nil
 }
 
-// maxTransaction bounds a transaction, which is one message to the kernel. An instance needs about 50 bytes.
-const maxTransaction = 32 << 20
-
-// transact has the kernel take what write adds to a connection, all or nothing.
-func transact(write func(*nftables.Conn) error) error {
-	conn, err := nftables.New(nftables.WithSockOptions(func(c *socket.Conn) error { return c.SetWriteBuffer(maxTransaction) }))
-	if err != nil {
-		return fmt.Errorf("nftables: %w", err)
-	}
-	if err := errors.Join(write(conn), conn.Flush()); err != nil {
-		return fmt.Errorf("the kernel refuses nftables rules: %w", err)
-	}
-	return nil
-}
-
 // Update is Apply if before are the present rules: it writes only what differs.
 func (c *ClusterIPs) Update(before *ClusterIPs) error {
 	gone, now := &ClusterIPs{Ports: map[ClusterPort]Instances{}}, &ClusterIPs{Ports: map[ClusterPort]Instances{}}
@@ -89,7 +73,7 @@ func (c *ClusterIPs) Update(before *ClusterIPs) error {
 		t := &nftables.Table{Family: nftables.TableFamilyIPv4, Name: clusterIPTable}
 		ports, instances := clusterSets(t)
 		entries, targets := gone.elements()
-		if err := errors.Join(inParts(entries, ports, conn.SetDeleteElements), inParts(targets, instances, conn.SetDeleteElements)); err != nil {
+		if err := errors.Join(conn.SetDeleteElements(ports, entries), conn.SetDeleteElements(instances, targets)); err != nil {
 			return err
 		}
 		return now.add(conn, t, ports, instances)
@@ -218,7 +202,7 @@ func (c *ClusterIPs) elements() (entries, targets []nftables.SetElement) {
 // add adds ports with their instances, and the chains that they need.
 func (c *ClusterIPs) add(conn *nftables.Conn, t *nftables.Table, ports, instances *nftables.Set) error {
 	entries, targets := c.elements()
-	if err := inParts(targets, instances, conn.SetAddElements); err != nil {
+	if err := conn.SetAddElements(instances, targets); err != nil {
 		return err
 	}
 	sizes := map[int]bool{}
@@ -230,7 +214,7 @@ func (c *ClusterIPs) add(conn *nftables.Conn, t *nftables.Table, ports, instance
 			conn.AddRule(&nftables.Rule{Table: t, Chain: ch, Exprs: oneOf(n, instances)})
 		}
 	}
-	return inParts(entries, ports, conn.SetAddElements)
+	return conn.SetAddElements(ports, entries)
 }
 
 // chainFor returns the name of the chain for ports with n instances.
@@ -279,11 +263,10 @@ func oneOf(n int, instances *nftables.Set) []expr.Any {
 	)
 }
 
-// originallyTo matches packets of connections that were opened to an address in p. google/nftables v0.3.0 can name no
-// other direction, and makes the kernel log a harmless "invalid length" (findings/nftables-reply-direction.sh).
+// originallyTo matches packets of connections that were opened to an address in p.
 func originallyTo(p netip.Prefix) []expr.Any {
 	return []expr.Any{
-		&expr.Ct{Key: expr.CtKeyDST, Register: 1}, // Direction 0: as the connection began
+		&expr.Ct{Key: expr.CtKeyDST, Direction: expr.CtDirOriginal, Register: 1},
 		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: toIPNet(p).Mask, Xor: make([]byte, 4)},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: p.Masked().Addr().AsSlice()},
 	}

@@ -84,6 +84,7 @@ func ask(c net.Conn, write bool) (string, error) {
 // and a second node, c.
 type world struct {
 	t       testing.TB
+	network *Network
 	other   *runtimetest.Outside // the second node
 	places  map[string]string    // namespaces of the containers
 	cluster ClusterIPs
@@ -95,7 +96,7 @@ func newWorld(t testing.TB) *world {
 	here := netip.MustParsePrefix("10.99.11.1/24")
 	other := runtimetest.NewOutside(t, here, netip.MustParsePrefix("10.99.11.2/24"))
 	n := open(t, t.TempDir())
-	w := &world{t: t, other: other, places: map[string]string{}, at: map[string]netip.AddrPort{"c": netip.MustParseAddrPort("10.99.11.2:31999"), "n": netip.MustParseAddrPort("10.99.11.1:31998")},
+	w := &world{t: t, network: n, other: other, places: map[string]string{}, at: map[string]netip.AddrPort{"c": netip.MustParseAddrPort("10.99.11.2:31999"), "n": netip.MustParseAddrPort("10.99.11.1:31998")},
 		cluster: ClusterIPs{Network: netip.MustParsePrefix("198.18.0.0/16"), Node: here.Addr(), Ports: map[ClusterPort]Instances{}},
 		db:      ClusterPort{AddrPort: netip.MustParseAddrPort("198.18.7.7:5432")}}
 	t.Cleanup(func() {

@@ -52,18 +52,11 @@ func (h HostPorts) Filter() error {
 }
 
 func (h HostPorts) apply() error {
-	c, err := nftables.New()
-	if err != nil {
-		return fmt.Errorf("nftables: %w", err)
-	}
-	err = h.write(c, true)
+	err := transact(func(c *nftables.Conn) error { return h.write(c, true) })
 	if errors.Is(err, unix.EOPNOTSUPP) { // before Linux 5.9 refusing is not possible at this hook
-		err = h.write(c, false)
+		err = transact(func(c *nftables.Conn) error { return h.write(c, false) })
 	}
-	if err != nil {
-		return fmt.Errorf("the kernel refuses nftables rules: %w", err)
-	}
-	return nil
+	return err
 }
 
 // RemoveHostPortFilter opens host ports to all addresses.
@@ -78,7 +71,7 @@ func (h HostPorts) write(c *nftables.Conn, refuse bool) error {
 	v4 := &nftables.Set{Table: t, Name: "from4", KeyType: nftables.TypeIPAddr, Interval: true}
 	v6 := &nftables.Set{Table: t, Name: "from6", KeyType: nftables.TypeIP6Addr, Interval: true}
 	for set, elements := range map[*nftables.Set][]nftables.SetElement{ports: portElements(h.Ports), v4: addressElements(h.From, 32), v6: addressElements(h.From, 128)} {
-		if err := addSet(c, set, elements); err != nil {
+		if err := c.AddSet(set, elements); err != nil {
 			return err
 		}
 	}
@@ -107,7 +100,7 @@ func (h HostPorts) write(c *nftables.Conn, refuse bool) error {
 			rule(toNode(""), protocol(proto), listenerIn(g), end)
 		}
 	}
-	return c.Flush()
+	return nil
 }
 
 func family(nfproto byte) []expr.Any {

@@ -223,7 +223,7 @@ func TestFilterWithManyNetworks(t *testing.T) {
 		h.From = append(h.From, netip.MustParsePrefix(s))
 	}
 	many := HostPorts{}
-	for i := range 5000 {
+	for i := range 20_000 {
 		many.From = append(many.From, netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 9, byte(i / 100), byte(i % 100 * 2)}), 32))
 	}
 	for _, h := range []HostPorts{h, many, {}} {

@@ -26,15 +26,17 @@ var accept = nftables.ChainPolicyAccept
 //	                  from containers to published ports (hairpin): masquerade
 //	                  from loopback to containers: masquerade
 func (n *Network) applyRules(subnet netip.Prefix) error {
-	c, err := nftables.New()
-	if err != nil {
-		return fmt.Errorf("nftables: %w", err)
-	}
-	n.writeTable(c, tableName, subnet)
-	if err := c.Flush(); err != nil {
-		return fmt.Errorf("write nftables rules: %w", err)
+	if err := n.applyTable(tableName, subnet); err != nil {
+		return err
 	}
 	return n.allowForward()
+}
+
+func (n *Network) applyTable(name string, subnet netip.Prefix) error {
+	return transact(func(c *nftables.Conn) error {
+		n.writeTable(c, name, subnet)
+		return nil
+	})
 }
 
 func (n *Network) writeTable(c *nftables.Conn, name string, subnet netip.Prefix) {
@@ -87,14 +89,9 @@ func (n *Network) Probe() error {
 	if n.probed || len(n.attached) > 0 {
 		return nil
 	}
-	c, err := nftables.New()
-	if err != nil {
-		return fmt.Errorf("nftables: %w", err)
-	}
 	const name = "appliance_probe"
-	n.writeTable(c, name, candidates()[0])
-	if err := c.Flush(); err != nil {
-		return fmt.Errorf("the kernel refuses nftables rules: %w", err)
+	if err := n.applyTable(name, candidates()[0]); err != nil {
+		return err
 	}
 	if err := deleteTable(nftables.TableFamilyIPv4, name); err != nil {
 		return err

@@ -6,8 +6,31 @@ import (
 	"slices"
 
 	"github.com/google/nftables"
+	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 )
+
+// maxTransaction bounds the bytes of a transaction, which is one message to the kernel, and those of the answers, of which
+// each rule has one. An instance behind a cluster IP needs about 50 bytes.
+const maxTransaction = 32 << 20
+
+// transact has the kernel take what write adds to a connection, all or nothing. It sizes the buffers itself: those of
+// google/nftables v0.4.0 are too small for some transactions (findings/nftables-batch-just-below-buffer.sh).
+func transact(write func(*nftables.Conn) error) error {
+	conn, err := nftables.New(nftables.WithSockOptions(func(c *netlink.Conn) error {
+		return errors.Join(c.SetWriteBuffer(maxTransaction), c.SetReadBuffer(maxTransaction))
+	}))
+	if err != nil {
+		return fmt.Errorf("nftables: %w", err)
+	}
+	if err := write(conn); err != nil {
+		return fmt.Errorf("nftables: %w", err)
+	}
+	if err := conn.Flush(); err != nil {
+		return fmt.Errorf("the kernel refuses nftables rules: %w", err)
+	}
+	return nil
+}
 
 // hasTable reports whether the kernel has a table.
 func hasTable(family nftables.TableFamily, name string) (bool, error) {
@@ -46,22 +69,4 @@ func replaceTable(c *nftables.Conn, family nftables.TableFamily, name string) *n
 	c.AddTable(t) // so that the deletion cannot fail
 	c.DelTable(t)
 	return c.AddTable(t)
-}
-
-// addSet adds a set or map with its elements.
-func addSet(c *nftables.Conn, s *nftables.Set, elements []nftables.SetElement) error {
-	if err := c.AddSet(s, nil); err != nil {
-		return err
-	}
-	return inParts(elements, s, c.SetAddElements)
-}
-
-// inParts calls write, which adds elements to a set or deletes them, for so many at once as a message may have: 64 KiB.
-func inParts(elements []nftables.SetElement, s *nftables.Set, write func(*nftables.Set, []nftables.SetElement) error) error {
-	for part := range slices.Chunk(elements, 500) {
-		if err := write(s, part); err != nil {
-			return err
-		}
-	}
-	return nil
 }
