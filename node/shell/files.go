@@ -11,6 +11,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"syscall"
 	"time"
 	"unicode/utf8"
 
@@ -286,8 +287,11 @@ func ListTree(w io.Writer, tree Tree, name string) error {
 
 func describe(tree Tree, name string, info fs.FileInfo) File {
 	f := File{Name: path.Base(name), Mode: modeText(info.Mode()), Size: info.Size(), Modified: info.ModTime()}
-	if h, err := tar.FileInfoHeader(info, ""); err == nil { // it knows where the owner is
-		f.UID, f.GID = h.Uid, h.Gid
+	switch sys := info.Sys().(type) {
+	case *syscall.Stat_t:
+		f.UID, f.GID = int(sys.Uid), int(sys.Gid)
+	case *tar.Header:
+		f.UID, f.GID = sys.Uid, sys.Gid
 	}
 	if info.Mode()&fs.ModeSymlink != 0 {
 		f.Link, _ = tree.ReadLink(name) // it may be removed by now

@@ -361,11 +361,15 @@ func (t *volumeTree) Lstat(name string) (info fs.FileInfo, err error) {
 // Stat implements fs.StatFS. Links are not followed.
 func (t *volumeTree) Stat(name string) (fs.FileInfo, error) { return t.Lstat(name) }
 
-var typeflags = map[uint32]byte{proto.Reg: tar.TypeReg, proto.Dir: tar.TypeDir, proto.Lnk: tar.TypeSymlink, proto.Blk: tar.TypeBlock, proto.Chr: tar.TypeChar}
+var typeflags = map[uint32]byte{proto.Reg: tar.TypeReg, proto.Dir: tar.TypeDir, proto.Lnk: tar.TypeSymlink, proto.Blk: tar.TypeBlock,
+	proto.Chr: tar.TypeChar, proto.Fifo: tar.TypeFifo}
 
 func infoOf(name string, a proto.Attr) fs.FileInfo {
 	h := tar.Header{Name: name, Size: int64(a.Size), Mode: int64(a.Mode & 0o7777), Uid: int(a.UID), Gid: int(a.GID), ModTime: time.Unix(0, a.Mtime),
-		Typeflag: cmp.Or(typeflags[a.Type], tar.TypeFifo)} // or a socket, which is left out, too
+		Typeflag: typeflags[a.Type]}
+	if a.Type == proto.Sock { // tar has no flag for it
+		h.Mode |= syscall.S_IFSOCK
+	}
 	if a.Nlink > 1 {
 		return shell.Linked{FileInfo: h.FileInfo(), Inode: a.Fileid}
 	}

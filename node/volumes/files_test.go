@@ -3,7 +3,9 @@ package volumes
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -18,6 +20,8 @@ import (
 	"testing"
 	"time"
 
+	"appliance/nfs/client"
+	"appliance/nfs/proto"
 	"appliance/node/shell"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
@@ -487,6 +491,38 @@ func TestLinksInPaths(t *testing.T) {
 					t.Errorf("%s: %s %s: %v", name, do, at, err)
 				}
 			}
+		}
+	}
+}
+
+// Databases keep sockets beside their data. They are listed as what they are, and not copied.
+func TestSocketsAndPipes(t *testing.T) {
+	v := volumesForFiles(t)
+	for name, kind := range map[string]uint32{"socket": proto.Sock, "pipe": proto.Fifo} {
+		withTree(t, v, "shared", func(tree shell.Tree) {
+			owned := (&tar.Header{Mode: 0o640}).FileInfo()
+			if err := errors.Join(tree.(*volumeTree).make(name, client.Node{Kind: kind}, 0), tree.SetInfo(name, owned, 999, 998)); err != nil {
+				t.Fatal(err)
+			}
+		})
+	}
+	for name, kind := range map[string]uint32{"socket": syscall.S_IFSOCK, "pipe": syscall.S_IFIFO} {
+		at := filepath.Join(v.localRoot(state.Volumes.Get(v.Store.Snapshot(), "local")), name)
+		if err := errors.Join(syscall.Mknod(at, kind, 0), os.Chmod(at, 0o640), os.Chown(at, 999, 998)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, volume := range []string{"shared", "local"} {
+		files := filesOf(t, v, volume)
+		for name, mode := range map[string]string{"socket": "srw-r-----", "pipe": "prw-r-----"} {
+			var f shell.File
+			list, err := files(shell.ActionList, name, nil)
+			if err = cmp.Or(err, json.Unmarshal([]byte(list), &f)); err != nil || f.Mode != mode || f.UID != 999 || f.GID != 998 {
+				t.Errorf("%s of %s: %s, %v", name, volume, list, err)
+			}
+		}
+		if packed, err := files(shell.ActionPack, "/", nil); err != nil || strings.Contains(packed, "socket") || strings.Contains(packed, "pipe") {
+			t.Errorf("%s: copied %q, %v", volume, packed, err)
 		}
 	}
 }
