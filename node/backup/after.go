@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -38,13 +39,29 @@ func AdviceIn(failed string) string { return strings.TrimPrefix(Backup{}.adviceA
 
 // adviceAfter is Advice, also for the apps in the record of an earlier failure, unless b is known to have run their commands.
 func (b Backup) adviceAfter(failed string) string {
+	apps := slices.DeleteFunc(namedFrozen(failed), func(app string) bool { return b.ID != "" && !slices.Contains(b.Missing, "before:"+app) })
 	text := b.Advice()
-	for _, app := range namedFrozen(failed) {
-		if !slices.Contains(b.Missing, "after:"+app) && (b.ID == "" || slices.Contains(b.Missing, "before:"+app)) {
+	for _, app := range slices.Compact(slices.Sorted(slices.Values(append(apps, b.scaledDown...)))) {
+		if !slices.Contains(b.Missing, "after:"+app) {
 			text += "; " + stillFrozen(app)
 		}
 	}
 	return text
+}
+
+// frozenAndScaledDown returns the apps and instances that may still be frozen, and that a backup leaves out because they are
+// not wanted at present.
+func frozenAndScaledDown(snap *state.Snapshot) (names []string) {
+	for c := range state.Clusters.All(snap) {
+		for _, name := range namedFrozen(c.BackupFailed) {
+			app, digits, _ := strings.Cut(name, "#")
+			number, _ := strconv.Atoi(digits) // 0 for a whole app
+			if a := state.Apps.Get(snap, app); a != nil && a.Instances <= number {
+				names = append(names, name)
+			}
+		}
+	}
+	return names
 }
 
 // frozenName is the name of a task's app, with its instance number if no other instance has its volumes.

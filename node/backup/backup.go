@@ -100,6 +100,8 @@ type Backup struct {
 	Bytes     int64     `json:"bytes,omitempty"`   // of all files, without compression
 	Missing   []string  `json:"missing,omitempty"` // what could not be read, such as "volumes/shop"
 	Damaged   []string  `json:"damaged,omitempty"` // volumes with blocks that no master could repair, named in the same way; after a restore also keys and parts of images
+
+	scaledDown []string // frozenAndScaledDown when it began; only for one that was just made
 }
 
 // Flaws says why a backup is not complete; "" if it is.
@@ -223,7 +225,9 @@ func (s *Service) Create(ctx context.Context, p Place, keep int, report func(str
 		return Backup{}, err // not for the state: it may be an address with a password
 	}
 	defer storage.Close()
+	scaledDown := frozenAndScaledDown(s.Store.Snapshot()) // a complete backup deletes the record that names them
 	b, err := s.create(ctx, p, storage, keep, report)
+	b.scaledDown = scaledDown
 	if err != nil && b.Advice() != "" {
 		report(strings.TrimPrefix(b.Advice(), "; "))
 	}
@@ -235,6 +239,8 @@ func (s *Service) Create(ctx context.Context, p Place, keep int, report func(str
 		s.failed(ctx, p, b, err.Error())
 	case b.Flaws() != "":
 		s.failed(ctx, p, b, "the last one is not complete: "+b.Flaws()+" (the log of the master that made it says why)") // what a hook prints may be secret
+	case len(scaledDown) > 0:
+		s.failed(ctx, p, b, "an earlier one could not run all commands of apps")
 	}
 	return b, err
 }

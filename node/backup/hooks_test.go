@@ -462,3 +462,30 @@ func TestFrozenAppIsNamedUntilItsCommandHasRun(t *testing.T) {
 	m.Run("db.2", "/test/db", "agent")
 	try("the command succeeds", at, 0, 0)
 }
+
+// A backup is complete without the commands of what is scaled down.
+func TestFrozenAppIsNamedWhileItIsScaledDown(t *testing.T) {
+	for name, instances := range map[string]int{"/test/db": 0, "/test/db#1": 1} {
+		at, m := Place{Repository: t.TempDir(), Password: "correct horse"}, newMaster(t, "m")
+		m.Must(&command.RegisterNode{Node: model.Node{ID: "id-agent", Name: "agent", Role: model.RoleAgent, Addr: "10.0.0.9", Status: model.NodeReady, Level: command.Speaks}})
+		m.Deploy(model.AppSpec{ID: "/test/db", Instances: instances, Explicit: true, Backup: freezing})
+		if instances > 0 {
+			m.Run("db.1", "/test/db", "agent")
+		}
+		m.Exec = func(context.Context, *model.Task, uint64, []string, io.Writer) (int, error) { return 0, nil }
+		m.Must(&command.RecordBackup{At: time.Now(), Failed: "it was interrupted; " + stillFrozen(name) + "; " + stillFrozen("/test/deleted")})
+		backUp := func(named int) {
+			t.Helper()
+			b, err := m.Create(t.Context(), at, 0, quiet)
+			c := slices.Collect(state.Clusters.All(m.Cluster.Store.Snapshot()))[0]
+			if err != nil || !c.BackedUp.Equal(b.Time) || strings.Count(c.BackupFailed, stillFrozen(name)) != named || len(namedFrozen(c.BackupFailed)) != named {
+				t.Errorf("%s: the doctor says %q, and knows of a backup from %s; %v", name, c.BackupFailed, c.BackedUp, err)
+			}
+		}
+		backUp(1)
+		backUp(1)
+		m.Deploy(model.AppSpec{ID: "/test/db", Instances: instances + 1, Explicit: true, Backup: freezing})
+		m.Run("db.2", "/test/db", "agent")
+		backUp(0)
+	}
+}
