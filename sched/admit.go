@@ -50,7 +50,7 @@ func Permit(s *state.Snapshot, spec *model.AppSpec) (*model.Environment, error) 
 	for m, v := range existingVolumes(s, spec) {
 		if why := foreign(s, env, v, m.ReadOnly); why != "" {
 			return nil, model.Errorf(model.CodeDenied, "%s may not mount %s", spec.ID, m.Name).Because("%s", why).
-				Try("use another name; an operator can make a copy for all environments: appliance volumes clone %s NAME", v.Name)
+				Try("use another name; an operator can make a copy: appliance volumes clone %s NAME --env %s", v.Name, env.Name)
 		}
 	}
 	return env, admitConfined(env, spec)

@@ -42,12 +42,14 @@ func admitConfined(env *model.Environment, spec *model.AppSpec) error {
 }
 
 // foreign returns why apps of an environment may not mount a volume, "" if they may. What others write to a volume of a
-// confined environment could be read there, too.
+// confined environment could be read there, too, and any other may use a volume without an environment.
 func foreign(s *state.Snapshot, env *model.Environment, v *model.Volume, readOnly bool) string {
-	if env == nil || v.Env == "" || v.Env == env.Name {
+	if env == nil || v.Env == env.Name {
 		return ""
 	}
 	switch owner := state.Environments.Get(s, v.Env); {
+	case env.Confined && v.Env == "":
+		return "volume " + v.Name + " is of no environment, and the confined " + env.Name + " has only its own"
 	case env.Confined:
 		return "volume " + v.Name + " is of the environment " + v.Env + ", and " + env.Name + " is confined"
 	case owner != nil && owner.Confined && !readOnly:

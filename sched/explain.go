@@ -100,7 +100,7 @@ func (m *matcher) advise(all []model.Refusal) (cause, fix string) {
 			"relax the constraint, use fewer instances, or add an agent that satisfies it"
 	case model.RefusedVolume:
 		if m.Foreign {
-			return nearest.Detail, "use a volume of another name; an operator can make a copy for all environments with appliance volumes clone"
+			return nearest.Detail, "use a volume of another name; an operator can make a copy: appliance volumes clone VOLUME NAME --env " + m.Env.Name
 		}
 		if m.Idle != "" {
 			return nearest.Detail, "let it run apps again; on " + m.Idle + ": appliance set --role master,agent"

@@ -286,7 +286,7 @@ func (a *app) imagesCmd() *cobra.Command {
 
 func (a *app) volumesCmd() *cobra.Command {
 	cmd := a.get("volumes", "List the volumes", at("/volumes"), func(p *ui.Printer, list []api.VolumeView) {
-		p.Row("VOLUME", "SERVED BY", "IN SYNC", "USED", "LIMIT", "STATE")
+		p.Row("VOLUME", "SERVED BY", "IN SYNC", "USED", "LIMIT", "ENV", "STATE")
 		for _, v := range list {
 			used, limit := "-", "-"
 			if v.UsedBytes != nil {
@@ -299,7 +299,7 @@ func (a *app) volumesCmd() *cobra.Command {
 			if v.Local {
 				copies = "none: on its disk"
 			}
-			p.Row(v.Name, v.PrimaryName, copies, used, limit, v.State())
+			p.Row(v.Name, v.PrimaryName, copies, used, limit, ui.Or(v.Env), v.State())
 		}
 	})
 	cmd.Aliases = []string{"volume"}

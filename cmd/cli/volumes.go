@@ -54,7 +54,7 @@ volumes that an app file names are created by themselves, with no limit but its
 	cmd.Flags().StringVar(&size, "size", "0", "limit for all files together, such as 10G; 0: only the disk")
 	cmd.Flags().StringVar(&owner, "owner", "0:0", "numbers of the user and group that own the volume's directory")
 	cmd.Flags().StringVar(&mode, "mode", "0777", "permissions of the volume's directory")
-	cmd.Flags().StringVarP(&in.Env, "env", "e", "", "only nodes of this environment may mount it")
+	volumeEnvFlag(cmd, &in.Env)
 	return cmd
 }
 
@@ -97,16 +97,23 @@ func (a *app) changeVolume(cmd *cobra.Command, path string, in any, done string)
 }
 
 func (a *app) volumesCloneCmd() *cobra.Command {
-	return &cobra.Command{
+	var env string
+	cmd := &cobra.Command{
 		Use: "clone NAME NEW", Short: "Copy a volume to a new one while it is in use", Args: cobra.ExactArgs(2),
 		Long: `Copy a volume to a new one, for example to try an upgrade with real data. The copy has
-everything from one moment, while apps go on writing. It needs as much space. It
-has the same limit, and apps of all environments can mount it.`,
-		Example: "  appliance volumes clone notejam-production notejam-test",
+everything from one moment, while apps go on writing. It needs as much space, and
+has the same limit.`,
+		Example: "  appliance volumes clone notejam-production notejam-test --env test",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.cloneVolume(cmd, api.CloneVolume{From: args[0], To: args[1]}, "%[2]s is complete")
+			return a.cloneVolume(cmd, api.CloneVolume{From: args[0], To: args[1], Env: env}, "%[2]s is complete")
 		},
 	}
+	volumeEnvFlag(cmd, &env)
+	return cmd
+}
+
+func volumeEnvFlag(cmd *cobra.Command, env *string) {
+	cmd.Flags().StringVarP(env, "env", "e", "", "only nodes of this environment may mount the new volume; required for a confined one")
 }
 
 func (a *app) volumesSnapshotCmd() *cobra.Command {

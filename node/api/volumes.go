@@ -21,8 +21,10 @@ import (
 type Volumes interface {
 	// Create makes an empty one with the settings of v. It fails if the name is taken.
 	Create(ctx context.Context, v model.Volume) error
-	// Clone makes the volume to from what from has at one moment. Only masters can.
-	Clone(ctx context.Context, from, to string, replace bool) error
+	// Clone makes the volume to, of an environment or of none, from what from has at one moment. Only masters can.
+	Clone(ctx context.Context, from, to, env string) error
+	// Replace is Clone to a volume that exists, and keeps its settings.
+	Replace(ctx context.Context, from, to string) error
 	// HasCopy returns an error unless a master answers and has data of a volume, which may be outdated.
 	HasCopy(ctx context.Context, vol *model.Volume, node string) error
 	// ReachedByUsers reports whether all running nodes with tasks that mount a volume can connect to a master.
@@ -62,7 +64,7 @@ func (v VolumeView) State() string {
 // NewVolume is the body of POST /volumes.
 type NewVolume struct {
 	Name     string `json:"name"`
-	Env      string `json:"env,omitempty"`      // the only environment whose nodes may mount it; "": all
+	Env      string `json:"env,omitempty"`      // the only environment whose nodes may mount it; "": all that are not confined
 	MaxBytes uint64 `json:"maxBytes,omitempty"` // 0: no limit
 	UID      uint32 `json:"uid,omitempty"`      // of the root directory, like the next two
 	GID      uint32 `json:"gid,omitempty"`
@@ -86,6 +88,15 @@ type CloneVolume struct {
 	From    string `json:"from"`
 	To      string `json:"to"`                // "": a snapshot, whose name is in the answer
 	Replace bool   `json:"replace,omitempty"` // To exists, and its data is deleted
+	Env     string `json:"env,omitempty"`     // see NewVolume; not for a snapshot, nor with Replace
+}
+
+// checkVolumeEnv returns an error unless a new volume can be of an environment; "" is none.
+func checkVolumeEnv(snap *state.Snapshot, env string) error {
+	if env != "" && state.Environments.Get(snap, env) == nil {
+		return model.Errorf(model.CodeNotFound, "environment %s does not exist", env).Try("list them with: appliance env")
+	}
+	return nil
 }
 
 func checkVolumeName(name string) error {
@@ -102,37 +113,48 @@ func (s *Server) volumeRoutes() {
 	s.operate("/volumes/move", s.moveVolume)
 	s.operateRaw("DELETE", "/volumes/{name}", s.removeVolume)
 	s.raw("POST", "/volumes/{name}/files/{do}", operator, s.volumeFiles)
-	s.raw("POST", "/volumes/clone", operator, func(w http.ResponseWriter, r *http.Request) error {
-		if s.Pass != nil {
-			return model.Errorf(model.CodeDenied, "an agent cannot copy volumes").Because("only masters have them").Try("run it on a master")
+	s.raw("POST", "/volumes/clone", operator, s.cloneVolume)
+}
+
+func (s *Server) cloneVolume(w http.ResponseWriter, r *http.Request) error {
+	if s.Pass != nil {
+		return model.Errorf(model.CodeDenied, "an agent cannot copy volumes").Because("only masters have them").Try("run it on a master")
+	}
+	in := new(CloneVolume)
+	if err := strict(http.MaxBytesReader(w, r.Body, maxBody), in); err != nil {
+		return model.Errorf(model.CodeInvalid, "the request is not valid").Because("%v", err)
+	}
+	if err := checkVolumeName(in.To); err != nil && (in.To != "" || in.Replace) {
+		return err
+	}
+	if in.Env != "" && (in.To == "" || in.Replace) {
+		return model.Errorf(model.CodeInvalid, "a snapshot or restore does not change the environment").Try("leave env out, or name a new volume")
+	}
+	if err := s.Cluster.Sync(r.Context()); err != nil {
+		return err
+	}
+	if err := checkVolumeEnv(s.Store.Snapshot(), in.Env); err != nil {
+		return err
+	}
+	inSteps(w, r, func(ctx context.Context, report func(string)) (_ any, err error) {
+		if in.Replace {
+			s.awaitStopped(ctx, in.To)
 		}
-		in := new(CloneVolume)
-		if err := strict(http.MaxBytesReader(w, r.Body, maxBody), in); err != nil {
-			return model.Errorf(model.CodeInvalid, "the request is not valid").Because("%v", err)
+		began := time.Now()
+		switch {
+		case in.Replace:
+			err = s.Volumes.Replace(ctx, in.From, in.To)
+		case in.To == "":
+			in.To, err = s.Volumes.Snapshot(ctx, in.From)
+		default:
+			err = s.Volumes.Clone(ctx, in.From, in.To, in.Env)
 		}
-		if err := checkVolumeName(in.To); err != nil && (in.To != "" || in.Replace) {
-			return err
+		if err == nil {
+			s.awaitRestored(ctx, began, report, in.To)
 		}
-		if err := s.Cluster.Sync(r.Context()); err != nil {
-			return err
-		}
-		inSteps(w, r, func(ctx context.Context, report func(string)) (_ any, err error) {
-			if in.Replace {
-				s.awaitStopped(ctx, in.To)
-			}
-			began := time.Now()
-			if in.To == "" {
-				in.To, err = s.Volumes.Snapshot(ctx, in.From)
-			} else {
-				err = s.Volumes.Clone(ctx, in.From, in.To, in.Replace)
-			}
-			if err == nil {
-				s.awaitRestored(ctx, began, report, in.To)
-			}
-			return in, err
-		})
-		return nil
+		return in, err
 	})
+	return nil
 }
 
 // awaitRestored waits until other masters have the volumes that this one has made since began, for a few times as long as that
@@ -230,8 +252,8 @@ func (s *Server) createVolume(ctx context.Context, in *NewVolume) (any, error) {
 	if state.Volumes.Get(snap, in.Name) != nil {
 		return nil, model.Errorf(model.CodeConflict, "a volume is called %s already", in.Name).Try("see it with: appliance volumes")
 	}
-	if in.Env != "" && state.Environments.Get(snap, in.Env) == nil {
-		return nil, model.Errorf(model.CodeNotFound, "environment %s does not exist", in.Env).Try("list them with: appliance env")
+	if err := checkVolumeEnv(snap, in.Env); err != nil {
+		return nil, err
 	}
 	if err := s.Volumes.Create(ctx, model.Volume{Name: in.Name, Env: in.Env, MaxBytes: in.MaxBytes, UID: in.UID, GID: in.GID, Mode: in.Mode}); err != nil {
 		return nil, err

@@ -16,21 +16,22 @@ import (
 	"appliance/raft/wire"
 )
 
-// Clone makes the volume to, with what from has at one moment. Apps can use from meanwhile. A new volume has the limit
-// of from, and is for all environments. With replace, to must exist and no task may mount it; it loses its data, and
-// keeps its settings. If it was removed, a snapshot of it brings it back, with the settings of that. This master serves
-// the new volume.
-func (v *Service) Clone(ctx context.Context, from, to string, replace bool) error {
-	if replace && state.Volumes.Get(v.Store.Snapshot(), to) == nil && isSnapshot(from, to) {
-		return v.clone(ctx, from, to, false, sameSettings)
-	}
-	return v.clone(ctx, from, to, replace, func(source model.Volume) *model.Volume {
-		if replace {
-			return state.Volumes.Get(v.Store.Snapshot(), to)
-		}
-		source.Env = ""
+// Clone makes the volume to, with what the volume from has at one moment during the call. It has the limit of from, and is
+// of the environment env, if that is not "". This master serves it.
+func (v *Service) Clone(ctx context.Context, from, to, env string) error {
+	return v.clone(ctx, from, to, false, func(source model.Volume) *model.Volume {
+		source.Env = env
 		return &source
 	})
+}
+
+// Replace is Clone to a volume that exists and that no task mounts. That loses its data, and keeps its settings. If it was
+// removed, a snapshot of it brings it back, with the settings of that.
+func (v *Service) Replace(ctx context.Context, from, to string) error {
+	if state.Volumes.Get(v.Store.Snapshot(), to) == nil && isSnapshot(from, to) {
+		return v.clone(ctx, from, to, false, sameSettings)
+	}
+	return v.clone(ctx, from, to, true, func(model.Volume) *model.Volume { return state.Volumes.Get(v.Store.Snapshot(), to) })
 }
 
 // Snapshot is Clone to a volume with all settings of the original, and the time in its name, which it returns.
@@ -85,7 +86,7 @@ func snapshotName(of string, at time.Time) string {
 	return of + suffix
 }
 
-// clone does the work of Clone. After the copy, settings returns the volume whose settings the new one gets, or nil if
+// clone does the work of Clone and Replace. After the copy, settings returns the volume whose settings the new one gets, or nil if
 // that was removed meanwhile.
 func (v *Service) clone(ctx context.Context, from, to string, replace bool, settings func(source model.Volume) *model.Volume) error {
 	snap := v.Store.Snapshot()

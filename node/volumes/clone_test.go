@@ -54,19 +54,19 @@ func TestSnapshotAndRestore(t *testing.T) {
 
 	serve()
 	kept := get(snapshot).Identity()
-	if err := v.Clone(t.Context(), name, snapshot, true); model.CodeOf(err) != model.CodeInvalid || get(snapshot).Identity() != kept {
+	if err := v.Replace(t.Context(), name, snapshot); model.CodeOf(err) != model.CodeInvalid || get(snapshot).Identity() != kept {
 		t.Errorf("with the two names swapped: %v", err)
 	}
 	c.Must(&command.ResizeVolume{Name: name, MaxBytes: 2 << 30})
-	if err := v.Clone(t.Context(), snapshot, name, true); err != nil || get(name).MaxBytes != 2<<30 {
+	if err := v.Replace(t.Context(), snapshot, name); err != nil || get(name).MaxBytes != 2<<30 {
 		t.Errorf("after the restore: %+v, %v", get(name), err)
 	}
-	if err := v.Clone(t.Context(), snapshot, "mistyped", true); model.CodeOf(err) != model.CodeNotFound || get("mistyped") != nil {
+	if err := v.Replace(t.Context(), snapshot, "mistyped"); model.CodeOf(err) != model.CodeNotFound || get("mistyped") != nil {
 		t.Errorf("into a volume that does not exist: %v", err)
 	}
 
 	c.Must(&command.DeleteVolume{Name: name})
-	if err := v.Clone(t.Context(), snapshot, name, true); err != nil || get(name).Env != "test" || get(name).MaxBytes != 1<<30 {
+	if err := v.Replace(t.Context(), snapshot, name); err != nil || get(name).Env != "test" || get(name).MaxBytes != 1<<30 {
 		t.Errorf("into its volume, which was removed: %+v, %v", get(name), err)
 	}
 
@@ -77,7 +77,7 @@ func TestSnapshotAndRestore(t *testing.T) {
 	}
 	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: name, Path: "/data"}}})
 	c.Run("db.1", "/test/db", "mm1")
-	if err := v.Clone(t.Context(), "unreadable", name, true); err == nil || !strings.Contains(err.Error(), "is in use") {
+	if err := v.Replace(t.Context(), "unreadable", name); err == nil || !strings.Contains(err.Error(), "is in use") {
 		t.Errorf("a volume in use is not refused before the copy: %v", err)
 	}
 }
@@ -149,7 +149,7 @@ func TestRestoreAndItsEntry(t *testing.T) {
 			c.Must(&command.DeleteVolume{Name: "to"})
 			return c.Propose(ctx, cmd)
 		})
-		err := v.Clone(t.Context(), "data", "to", true)
+		err := v.Replace(t.Context(), "data", "to")
 		if v.deleteOrphans(t.Context(), time.Now().Add(time.Minute)); fate == "late" {
 			c.Must(entry)
 		}
@@ -180,7 +180,7 @@ func TestRestoreFailsOnAMasterThatHasLeft(t *testing.T) {
 			leave()
 			return c.Propose(ctx, cmd)
 		})
-		err := v.Clone(t.Context(), "data", "to", true)
+		err := v.Replace(t.Context(), "data", "to")
 		if to := state.Volumes.Get(c.Store.Snapshot(), "to"); model.CodeOf(err) != model.CodeConflict || (to.ID == "old") != early {
 			t.Errorf("early %t: %v; the state has %s", early, err, to.Identity())
 		}
@@ -197,7 +197,7 @@ func TestRestoreSparesTheNextVolumeOfItsName(t *testing.T) {
 		}
 		return nil
 	}
-	err := v.Clone(t.Context(), "data", "to", true)
+	err := v.Replace(t.Context(), "data", "to")
 	if model.CodeOf(err) != model.CodeConflict || to().ID != "next" || len(v.server.Volumes()) != 1 {
 		t.Errorf("%v; the state has %s, the master %v", err, to().Identity(), v.server.Volumes())
 	}
@@ -210,7 +210,7 @@ func TestEntryOfARestoreSparesTheNextVolumeOfItsName(t *testing.T) {
 		c.Must(&command.DeleteVolume{Name: "to"}, &command.PutVolume{Volume: model.Volume{Name: "to", ID: "next"}})
 		return c.Propose(ctx, cmd)
 	})
-	err := v.Clone(t.Context(), "data", "to", true)
+	err := v.Replace(t.Context(), "data", "to")
 	if to := state.Volumes.Get(c.Store.Snapshot(), "to"); model.CodeOf(err) != model.CodeConflict || to.ID != "next" || len(v.server.Volumes()) != 1 {
 		t.Errorf("%v; the state has %s, the master %v", err, to.Identity(), v.server.Volumes())
 	}

@@ -96,7 +96,7 @@ func TestCommandsWaitForTheNextPrimary(t *testing.T) {
 		})
 	}
 	commands.Go(func() {
-		if err := all["mm3"].Clone(t.Context(), "data", "copy", false); err != nil {
+		if err := all["mm3"].Clone(t.Context(), "data", "copy", ""); err != nil {
 			t.Error("clone:", err)
 		}
 	})

@@ -466,7 +466,7 @@ func TestClonedVolume(t *testing.T) {
 		}
 	}
 	serve()
-	if err := v.Clone(t.Context(), "a", "b", false); err != nil {
+	if err := v.Clone(t.Context(), "a", "b", ""); err != nil {
 		t.Fatal(err)
 	}
 	serve()
@@ -474,15 +474,19 @@ func TestClonedVolume(t *testing.T) {
 	if b == nil || b.MaxBytes != 1<<30 || b.Env != "" || !v.server.Serves(b.Identity()) {
 		t.Errorf("the clone is %+v, served are %v", b, v.serving())
 	}
+	err := v.Clone(t.Context(), "a", "own", "ci")
+	if own := state.Volumes.Get(c.Store.Snapshot(), "own"); err != nil || own.Env != "ci" {
+		t.Errorf("the clone for an environment is %+v, %v", own, err)
+	}
 	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: "a", Path: "/data"}}})
 	c.Run("db.1", "/test/db", "mm1")
 	for _, names := range [][2]string{{"a", "b"}, {"a", "a"}, {"x", "y"}} {
-		if err := v.Clone(t.Context(), names[0], names[1], false); err == nil {
+		if err := v.Clone(t.Context(), names[0], names[1], ""); err == nil {
 			t.Errorf("cloned %s to %s", names[0], names[1])
 		}
 	}
 	had := v.server.Volumes()
-	if err := v.Clone(t.Context(), "b", "a", true); err == nil {
+	if err := v.Replace(t.Context(), "b", "a"); err == nil {
 		t.Error("replaced a volume that is in use")
 	}
 	if now := v.server.Volumes(); !slices.Equal(had, now) {
@@ -490,14 +494,14 @@ func TestClonedVolume(t *testing.T) {
 	}
 	c.Observe("db.1", model.TaskKilled, nil)
 	v.Proposer = unanswered{c}
-	if err := v.Clone(t.Context(), "b", "c", false); err == nil {
+	if err := v.Clone(t.Context(), "b", "c", ""); err == nil {
 		t.Error("no error without an answer")
 	}
 	if made := state.Volumes.Get(c.Store.Snapshot(), "c"); made == nil || !slices.Contains(v.server.Volumes(), made.Identity()) {
 		t.Errorf("the data of %+v was deleted", made)
 	}
 	v.Proposer = c
-	if err := v.Clone(t.Context(), "b", "a", true); err != nil {
+	if err := v.Replace(t.Context(), "b", "a"); err != nil {
 		t.Fatal(err)
 	}
 	if a := state.Volumes.Get(c.Store.Snapshot(), "a"); a.Identity() == "a@1" || a.Env != "test" {

@@ -69,7 +69,11 @@ func TestCareOfVolumes(t *testing.T) {
 	c.must("scale", appName, "1")
 	c.shows(user, "regretted", "first", "moved", "upgraded", "stopped")
 
-	c.must("volumes", "clone", volume, "trial")
+	c.refuses("environment tset does not exist", "volumes", "clone", volume, "trial", "--env", "tset")
+	c.must("volumes", "clone", volume, "trial", "--env", "test")
+	if v := c.volume("trial"); v.Env != "test" {
+		c.t.Errorf("the clone is of the environment %q", v.Env)
+	}
 	c.says("notejam", "volumes", "ls", "trial")
 	c.must("volumes", "resize", "trial", "2M")
 	c.refuses("no space left", "volumes", "cp", large, "trial:/large")
