@@ -151,7 +151,7 @@ func (x *export) connected(uses func(node string) bool) bool {
 func (x *export) expireOwners(which func(owner string) bool) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for _, owner := range slices.AppendSeq(x.vol.Clients(), maps.Keys(x.owners)) {
+	for _, owner := range slices.Concat(x.vol.Clients(), slices.Collect(maps.Keys(x.owners)), slices.Collect(maps.Keys(x.reclaim))) {
 		if !which(owner) {
 			continue
 		}

@@ -47,6 +47,7 @@ type export struct {
 	sessions  map[proto.SessionID]*session
 	files     map[store.Ino]*fileState
 	reclaim   map[string]bool               // owners that may still reclaim; nil after the grace period
+	taken     map[store.Ino]bool            // see relaxGrace; nil before that, and after the grace period
 	oldSess   map[proto.SessionID]time.Time // since when they have ended
 	dropped   []*session                    // see draining
 	conns     map[*conn]bool
@@ -115,6 +116,7 @@ func (x *export) sweep(ctx context.Context) {
 		x.mu.Lock()
 		now := x.o.Now()
 		x.maybeEndGrace()
+		x.relaxGrace()
 		for _, c := range x.clients {
 			if x.abandoned(c) {
 				x.expire(c)
@@ -128,46 +130,6 @@ func (x *export) sweep(ctx context.Context) {
 		}
 		x.mu.Unlock()
 	}
-}
-
-// maybeEndGrace ends the grace period when all clients have reclaimed or it has expired. Called
-// with mu held.
-func (x *export) maybeEndGrace() {
-	if x.reclaim == nil || len(x.reclaim) > 0 && !x.graceExpired() {
-		return
-	}
-	var lsn uint64
-	for owner := range x.reclaim {
-		x.log.Warn("client did not reclaim its locks in the grace period: they are released", "client", owner)
-		n, err := x.vol.RemoveClient(owner)
-		if err != nil {
-			return // the volume has stopped
-		}
-		lsn = max(lsn, n)
-	}
-	if x.awaited.Load() {
-		for _, id := range x.vol.Delegations() {
-			if x.vol.Abandon(id) != nil || x.vol.Sync() != nil { // before others get locks
-				return
-			}
-		}
-	}
-	if x.vol.Wait(lsn) != nil || x.vol.FreeOrphans() != nil {
-		return
-	}
-	x.awaited.Store(false)
-	x.reclaim = nil
-	x.log.Info("volume serves", "after", x.o.Now().Sub(x.started))
-}
-
-// grace reports whether the grace period lasts, in which only reclaims are allowed. Called with mu
-// held.
-func (x *export) grace() bool { return x.reclaim != nil }
-
-func (x *export) inGrace() bool {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.grace()
 }
 
 // expire removes a client's state. First it makes durable that the client may not reclaim, then it

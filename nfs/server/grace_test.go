@@ -591,3 +591,149 @@ func TestHoleIsPunchedOnce(t *testing.T) {
 		r.content(next, "new")
 	})
 }
+
+// withSilentNode has a host of a node that does not answer, and another one. The server crashes after prepare, and has lost
+// what was written there without a commit. The silent one returns when the test heals it.
+func withSilentNode(t *testing.T, prepare func(r *rig, silent, other *host) (test func())) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		r.o.Alive = func(node string) bool { return node != "silent" }
+		silent, other := r.host("silent/v"), r.host("other/v")
+		test := prepare(r, silent, other)
+		silent.cut()
+		r.crash()
+		began := time.Now()
+		r.file(other.Client, "new")
+		if took := time.Since(began); took < strictGrace || took > strictGrace+2*time.Second {
+			t.Errorf("the other host waited for %s", took)
+		}
+		test()
+	})
+}
+
+// The master that has served a volume had an app on it, too, and is paused.
+func TestSilentNodeLosesOnlyWhatOthersTake(t *testing.T) {
+	withSilentNode(t, func(r *rig, silent, other *host) func() {
+		files := map[string]*nfsclient.File{}
+		for _, name := range []string{"own", "read", "removed", "locked", "written", "truncated"} {
+			files[name] = r.file(silent.Client, name)
+			r.lock(files[name], nil)
+		}
+		return func() {
+			r.content(r.file(other.Client, "read"), "")
+			locked := r.file(other.Client, "locked")
+			r.lock(locked, nil)
+			_, _, err := other.Create(never, nil, "truncated", proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}, false, [8]byte{})
+			must(r.t, errors.Join(err, locked.Unlock(holder, "o", whole), other.Remove(never, nil, "removed"), r.file(other.Client, "written").Write(never, 0, []byte("x"))))
+			time.Sleep(r.server().o.Lease)
+			silent.heal()
+			for name, want := range map[string]error{"own": nil, "read": nil, "removed": nil, "locked": syscall.EIO, "written": syscall.EIO, "truncated": syscall.EIO} {
+				if err := files[name].Write(holder, 0, []byte("late")); err != want {
+					r.t.Errorf("a write under the lock of %s: %v", name, err)
+				}
+			}
+			r.lock(r.file(other.Client, "own"), syscall.EAGAIN)
+			if mustExport(r).inGrace() {
+				r.t.Error("the grace period goes on")
+			}
+			r.crash()
+			must(r.t, files["own"].Write(holder, 0, []byte("still")))
+		}
+	})
+}
+
+// What others have taken is not in the log.
+func TestSilentNodeReclaimsNothingAfterTheNextCrash(t *testing.T) {
+	withSilentNode(t, func(r *rig, silent, other *host) func() {
+		f, next := r.file(silent.Client, "f"), r.file(other.Client, "f")
+		r.lock(f, nil)
+		return func() {
+			r.lock(next, nil)
+			must(r.t, next.Unlock(holder, "o", whole))
+			r.crashWithout(other)
+			silent.heal()
+			if err := f.Write(holder, 0, []byte("late")); err != syscall.EIO {
+				r.t.Errorf("a write under a lost lock: %v", err)
+			}
+		}
+	})
+}
+
+func TestFencedSilentNodeReclaimsNothing(t *testing.T) {
+	withSilentNode(t, func(r *rig, silent, other *host) func() {
+		f := r.file(silent.Client, "f")
+		r.file(other.Client, "f")
+		r.lock(f, nil)
+		return func() {
+			must(r.t, r.server().Fence("v", "silent"))
+			silent.heal()
+			if err := f.Write(holder, 0, []byte("late")); err != syscall.EIO {
+				r.t.Errorf("a write under a lost lock: %v", err)
+			}
+		}
+	})
+}
+
+// Programs like SQLite create and remove a file for each transaction.
+func TestNewFilesAreFreedBesideASilentNode(t *testing.T) {
+	withSilentNode(t, func(r *rig, silent, other *host) func() {
+		r.file(silent.Client, "f")
+		r.file(other.Client, "f")
+		return func() {
+			defer silent.heal()
+			f := r.file(other.Client, "journal")
+			must(r.t, errors.Join(f.Write(never, 0, []byte("data")), f.Close(never), other.Remove(never, nil, "journal")))
+			if st := mustExport(r).stats(); st.Bytes != 0 || !st.Grace {
+				r.t.Errorf("%+v", st)
+			}
+		}
+	})
+}
+
+// A silent node has written data that the server has lost. Its recovery is interrupted at any point, while another host writes.
+func TestSilentNodeSendsAgainWhatOverwritesNothing(t *testing.T) {
+	atEachRequest(t, func(r *rig, a *host, arm func(func())) {
+		r.o.Alive = func(node string) bool { return node != "a" }
+		b := r.host("b")
+		own, both, next := r.file(a.Client, "own"), r.file(a.Client, "both"), r.file(b.Client, "both")
+		disk := r.copied()
+		must(r.t, errors.Join(own.Write(never, 0, []byte("old")), both.Write(never, 0, []byte("old"))))
+		a.cut()
+		r.disk()
+		r.restartWith(disk)
+		r.file(b.Client, "new")
+		var overwritten atomic.Bool
+		arm(func() {
+			must(r.t, errors.Join(next.Write(never, 0, []byte("new")), next.Commit(never)))
+			overwritten.Store(true)
+			r.disconnect() // the reply may be lost
+		})
+		a.heal()
+		must(r.t, own.Commit(never))
+		if err := both.Commit(never); err != nil && (err != syscall.EIO || !overwritten.Load()) {
+			r.t.Error(err)
+		}
+		a.intercept(nil)
+		r.content(r.file(b.Client, "own"), "old")
+		r.content(next, map[bool]string{false: "old", true: "new"}[overwritten.Load()])
+	})
+}
+
+// The grace period stays strict for a node that may return at any moment, and for one with changes that it has not sent.
+func TestGraceIsNotRelaxed(t *testing.T) {
+	for _, why := range []string{"its node answers", "it had the volume for itself"} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newTimelessRig(t)
+			r.o.Alive = func(node string) bool { return node != "a" || why == "its node answers" }
+			a := r.host("a")
+			r.lock(r.file(a.Client, "f"), nil)
+			if why != "its node answers" {
+				a.take()
+			}
+			a.cut()
+			r.crash()
+			time.AfterFunc(20*time.Second, a.heal)
+			r.lock(r.file(r.host("b").Client, "f"), syscall.EAGAIN)
+		})
+	}
+}

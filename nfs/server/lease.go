@@ -79,14 +79,6 @@ func (x *export) leaseExpired(c, asking *client) bool {
 	return c.waiting == 0 && now.Sub(c.seen) > x.o.Lease && !excused
 }
 
-// graceExpired reports whether the grace period ends although clients have not reclaimed. They must have had a lease in which
-// the server answered others. After originMemory it could not tell them which of their writes it has.
-func (x *export) graceExpired() bool {
-	now := x.o.Now()
-	reachable := now.Sub(x.answering.to) <= x.o.Lease && x.answering.to.Sub(x.answering.from) >= x.o.Lease
-	return now.Sub(x.started) > x.o.Grace && reachable || now.Sub(x.started) > originMemory
-}
-
 // abandoned reports whether a client's state is removed although nobody wants its locks.
 func (x *export) abandoned(c *client) bool {
 	return x.leaseExpired(c, nil) && (len(c.sessions) == 0 || x.heard.Sub(c.seen) > courtesy*x.o.Lease)

@@ -13,11 +13,21 @@ func (c *compound) ioState(s proto.Stateid, access uint32) proto.Status {
 	x := c.x
 	x.mu.Lock()
 	defer x.mu.Unlock()
+	st := c.checkStateid(s, access)
+	if st == proto.OK && access == proto.AccessWrite && (c.client == nil || c.client.reclaimed) {
+		x.take(c.cur)
+	}
+	return st
+}
+
+// checkStateid is ioState with export.mu held.
+func (c *compound) checkStateid(s proto.Stateid, access uint32) proto.Status {
+	x := c.x
 	if s == proto.Current {
 		s = c.sid
 	}
 	if s == proto.Anonymous || s == proto.Bypass {
-		if x.grace() {
+		if x.onlyReclaims() {
 			return proto.ErrGrace
 		}
 		for _, o := range x.files[c.cur].openList() {
@@ -38,7 +48,7 @@ func (c *compound) ioState(s proto.Stateid, access uint32) proto.Status {
 		return proto.ErrBadStateid
 	case o.access&access == 0:
 		return proto.ErrOpenMode
-	case access == proto.AccessWrite && !c.client.reclaimed && !x.grace(): // old data, and others may have written since
+	case access == proto.AccessWrite && !c.client.reclaimed && (!x.grace() || x.taken[c.cur]): // old data, and others may have written since
 		return proto.ErrNoGrace
 	}
 	return proto.OK

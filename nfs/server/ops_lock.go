@@ -93,9 +93,9 @@ func (c *compound) lock(sid proto.Stateid, isNew bool, owner string, r lockrange
 		return proto.ErrBadStateid
 	case r.Write && o.access&proto.AccessWrite == 0, !r.Write && o.access&proto.AccessRead == 0:
 		return proto.ErrOpenMode
-	case reclaim && (!x.grace() || c.client.reclaimed || !x.reclaim[c.client.owner]):
+	case reclaim && !x.mayReclaim(c.client, c.cur):
 		return proto.ErrNoGrace
-	case !reclaim && x.grace():
+	case !reclaim && x.onlyReclaims():
 		return proto.ErrGrace
 	}
 	if l != nil {
@@ -117,6 +117,9 @@ func (c *compound) lock(sid proto.Stateid, isNew bool, owner string, r lockrange
 	}
 	if l == nil || !l.set.Fits((*lockrange.Set).Lock, r) {
 		return proto.ErrLockRange // a client repeats for ever what is delayed
+	}
+	if !reclaim {
+		x.take(c.cur)
 	}
 	l.set.Lock(r)
 	f.queue.granted(c.client, r)
@@ -165,7 +168,7 @@ func opLockt(c *compound) proto.Status {
 	}
 	c.x.mu.Lock()
 	defer c.x.mu.Unlock()
-	if c.x.grace() {
+	if c.x.onlyReclaims() {
 		return proto.ErrGrace
 	}
 	if h, hr := c.x.conflict(c.client, owner, c.cur, r); h != nil {

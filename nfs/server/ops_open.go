@@ -131,19 +131,19 @@ func (c *compound) noDelegation(want uint32) {
 	}
 }
 
-// mayClaim allows reclaims only during the grace period, and other opens only after it and after the
+// mayClaim allows reclaims only during the grace period, and other opens only after it is over or relaxed, and after the
 // client's RECLAIM_COMPLETE. Our FUSE client opens the files that it could not reclaim before that.
 func (c *compound) mayClaim(a openArgs) proto.Status {
 	c.x.mu.Lock()
 	defer c.x.mu.Unlock()
 	if a.claim == proto.ClaimPrevious {
-		if !c.x.grace() || c.client.reclaimed || !c.x.reclaim[c.client.owner] {
+		if !c.x.mayReclaim(c.client, c.cur) {
 			c.client.late = true
 			return proto.ErrNoGrace
 		}
 		return proto.OK
 	}
-	if c.x.grace() || !c.client.reclaimed && !c.client.late {
+	if c.x.onlyReclaims() || !c.client.reclaimed && !c.client.late {
 		return proto.ErrGrace
 	}
 	return proto.OK
@@ -263,6 +263,9 @@ func (x *export) open(cl *client, ino store.Ino, a openArgs) (sid proto.Stateid,
 		cl.opens[mine.id] = mine
 		f := x.file(ino)
 		f.opens = append(f.opens, mine)
+	}
+	if a.truncates() {
+		x.take(ino)
 	}
 	mine.access |= a.access
 	mine.deny |= a.deny

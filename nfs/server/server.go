@@ -58,6 +58,9 @@ type Options struct {
 	// Users returns which nodes currently use a volume, by the newest state; nil: no restriction.
 	// Other nodes are fenced before the next connection is admitted.
 	Users func(volume string) (uses func(node string) bool)
+	// Alive returns whether a node answers. The grace period is relaxed if it waits only for clients of nodes that do not.
+	// nil: all do. It must not block.
+	Alive func(node string) bool
 	// Writes returns whether programs on a node may write to a volume; nil: on all. It restricts nobody, but decides
 	// whether other nodes cache data. It must not block.
 	Writes func(volume, node string) bool

@@ -70,7 +70,7 @@ func (r *rig) open() {
 		now = r.clock.now
 	}
 	s, err := Open(r.dir, Options{Now: now, Log: slog.New(slog.NewTextHandler(r.t.Output(), nil)), Lease: 10 * time.Second, Grace: 30 * time.Second, Reserve: cmp.Or(r.o.Reserve, 1<<20),
-		Authorize: r.o.Authorize, Users: r.o.Users, Blocks: r.o.Blocks})
+		Authorize: r.o.Authorize, Users: r.o.Users, Alive: r.o.Alive, Blocks: r.o.Blocks})
 	if err != nil {
 		r.t.Fatal(err)
 	}

@@ -34,8 +34,8 @@ type Tree struct {
 
 	// delegated is true while a client has the volume for itself. It decides when unlinked files are freed,
 	// because only it knows which ones are open.
-	delegated   bool
-	keepOrphans bool
+	delegated bool
+	keptBelow Ino // see KeepOrphans
 }
 
 type freed struct {
@@ -208,7 +208,7 @@ func (v *Tree) checkRemove(r *Record) (n *inode, settled uint64, err error) {
 
 // freeUnused frees an inode without links that is not pinned. Called with mu held.
 func (v *Tree) freeUnused(n *inode) error {
-	if v.delegated || v.keepOrphans || !v.unused(n) {
+	if v.delegated || n.Ino < v.keptBelow || !v.unused(n) {
 		return nil
 	}
 	return v.free(&Record{Op: OpFree, Time: v.now(), Ino: n.Ino})
@@ -457,11 +457,11 @@ func (v *Tree) Unpin(ino Ino) error {
 	return v.freeUnused(n)
 }
 
-// KeepOrphans lets no unlinked inode be freed before FreeOrphans: clients may still reclaim it.
+// KeepOrphans lets no inode that exists now be freed before FreeOrphans: clients may still reclaim it.
 func (v *Tree) KeepOrphans() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.keepOrphans = true
+	v.keptBelow = v.t.nextIno
 }
 
 // FreeOrphans frees inodes that were unlinked but open before a restart, and have not been
@@ -469,7 +469,7 @@ func (v *Tree) KeepOrphans() {
 func (v *Tree) FreeOrphans() error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.keepOrphans = false
+	v.keptBelow = 0
 	for _, n := range v.t.inodes {
 		if n.Nlink == 0 {
 			if err := v.freeUnused(n); err != nil {

@@ -305,6 +305,7 @@ func (v *Service) Leave() {
 	ctx, cancel := context.WithTimeout(context.Background(), leaveTime)
 	defer cancel()
 	v.leaving.Store(true)
+	before := v.Store.Snapshot()
 	var all errgroup.Group
 	for _, w := range v.workers.Range {
 		all.Go(func() error { return w.(*worker).leave(ctx) })
@@ -319,6 +320,24 @@ func (v *Service) Leave() {
 	if err != nil {
 		v.Log.Warn("a volume is not available until another master notices that this one has stopped", "err", err)
 	}
+	if v.sharesWhatItServes(before) {
+		_ = sleep.For(ctx, reclaimTime)
+	}
+}
+
+// reclaimTime is how long a node that stops lets its own mounts reach the next primary. Else other nodes would wait for them.
+const reclaimTime = 500 * time.Millisecond
+
+// sharesWhatItServes reports whether this node is the primary of a volume that its own tasks and those of another node mount.
+func (v *Service) sharesWhatItServes(snap *state.Snapshot) bool {
+	for name, held := range command.Holders(snap) {
+		if vol := state.Volumes.Get(snap, name); vol != nil && vol.Primary == v.Node.ID && len(vol.InSync) > 1 {
+			if own := len(claims(snap, vol.Identity(), v.Node.ID)); own > 0 && own < len(held) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func (w *worker) leave(ctx context.Context) error {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"log/slog"
@@ -20,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"appliance/nfs/server"
+	"appliance/node/config"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
@@ -479,5 +481,26 @@ func TestNoVolumeGoesToAMasterThatStops(t *testing.T) {
 	}
 	if m.Leave(); volume().Primary != "id-mm1" {
 		t.Error("the volume is handed to it; complete are", volume().InSync)
+	}
+}
+
+// Other nodes would wait for the mounts of a master that has stopped.
+func TestMasterThatStopsWaitsOnlyForMountsThatOthersWaitFor(t *testing.T) {
+	for _, tt := range []struct {
+		nodes []string
+		want  bool
+	}{{nil, false}, {[]string{"mm1"}, false}, {[]string{"mm1", "mm1"}, false}, {[]string{"mm2"}, false}, {[]string{"mm1", "mm2"}, true}} {
+		c := commandtest.New()
+		c.Node("mm1", "192.0.2.1", model.RoleAgent)
+		c.Node("mm2", "192.0.2.2", model.RoleAgent)
+		c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: []string{"id-mm1", "id-mm2"}}})
+		c.Deploy(model.AppSpec{ID: "/test/web", Instances: 2, Volumes: []model.VolumeMount{{Name: "data", Path: "/data", Shared: true}}})
+		for i, node := range tt.nodes {
+			c.Run(fmt.Sprint("web.", i), "/test/web", node)
+		}
+		v := &Service{Node: config.Config{ID: "id-mm1"}}
+		if got := v.sharesWhatItServes(c.Store.Snapshot()); got != tt.want {
+			t.Errorf("with tasks on %v: %v", tt.nodes, got)
+		}
 	}
 }

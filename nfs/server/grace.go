@@ -1,0 +1,115 @@
+package server
+
+import (
+	"time"
+
+	"appliance/nfs/store"
+)
+
+// After a start, clients get their opens and locks back before others can have them (RFC 8881 section 8.4.2; DESIGN.md, The
+// grace period). All but inGrace and waitsForReclaims is called with export.mu held.
+
+const (
+	// strictGrace is how long all wait for clients on nodes that do not answer.
+	strictGrace = 3 * time.Second
+	// maxTaken is about the number of taken files at which the grace period ends.
+	maxTaken = 1 << 16
+)
+
+// grace reports whether clients may still reclaim.
+func (x *export) grace() bool { return x.reclaim != nil }
+
+// onlyReclaims reports whether other opens, locks and changes of names must wait.
+func (x *export) onlyReclaims() bool { return x.grace() && x.taken == nil }
+
+// inGrace is grace with the lock.
+func (x *export) inGrace() bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.grace()
+}
+
+// waitsForReclaims is onlyReclaims with the lock.
+func (x *export) waitsForReclaims() bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.onlyReclaims()
+}
+
+// mayReclaim reports whether a client gets back what it had of a file.
+func (x *export) mayReclaim(c *client, ino store.Ino) bool {
+	return !c.reclaimed && x.reclaim[c.owner] && !x.taken[ino]
+}
+
+// take notes that a file is locked or written other than by a reclaim.
+func (x *export) take(ino store.Ino) {
+	if x.taken != nil {
+		x.taken[ino] = true
+	}
+}
+
+// relaxGrace lets the clients that have reclaimed go on, if all others are on nodes that do not answer. Those can still reclaim
+// the files that nobody has taken. That is known only in memory, so they cannot after the next restart.
+func (x *export) relaxGrace() {
+	delegated := x.awaited.Load() || x.delegation.Load() != nil // that client may have changes to any file
+	if !x.onlyReclaims() || delegated || x.o.Alive == nil || x.o.Now().Sub(x.started) < strictGrace {
+		return
+	}
+	for owner := range x.reclaim {
+		if x.o.Alive(ownerNode(owner)) {
+			return
+		}
+	}
+	for _, c := range x.owners {
+		if c.reclaimed && x.unlistAbsent() == nil {
+			x.log.Warn("volume serves without clients whose nodes do not answer: they lose their locks on files that others lock or write",
+				"clients", len(x.reclaim), "after", x.o.Now().Sub(x.started))
+			x.taken = map[store.Ino]bool{}
+			return
+		}
+	}
+}
+
+// unlistAbsent makes durable that the clients which have not reclaimed yet cannot after the next restart.
+func (x *export) unlistAbsent() error {
+	var last uint64
+	for owner := range x.reclaim {
+		lsn, err := x.vol.RemoveClient(owner)
+		if err != nil {
+			return err
+		}
+		last = max(last, lsn)
+	}
+	return x.vol.Wait(last)
+}
+
+// maybeEndGrace ends the grace period when all clients have reclaimed or it has expired. It does not if the volume has stopped.
+func (x *export) maybeEndGrace() {
+	if !x.grace() || len(x.reclaim) > 0 && !x.graceExpired() || x.unlistAbsent() != nil {
+		return
+	}
+	for owner := range x.reclaim {
+		x.log.Warn("client did not reclaim its locks in the grace period: they are released", "client", owner)
+	}
+	if x.awaited.Load() {
+		for _, id := range x.vol.Delegations() {
+			if x.vol.Abandon(id) != nil || x.vol.Sync() != nil { // before others get locks
+				return
+			}
+		}
+	}
+	if x.vol.FreeOrphans() != nil {
+		return
+	}
+	x.awaited.Store(false)
+	x.reclaim, x.taken = nil, nil
+	x.log.Info("volume serves", "after", x.o.Now().Sub(x.started))
+}
+
+// graceExpired reports whether the grace period ends although clients have not reclaimed. They must have had a lease in which
+// the server answered others. After originMemory it could not tell them which of their writes it has.
+func (x *export) graceExpired() bool {
+	now := x.o.Now()
+	reachable := now.Sub(x.answering.to) <= x.o.Lease && x.answering.to.Sub(x.answering.from) >= x.o.Lease
+	return now.Sub(x.started) > x.o.Grace && reachable || now.Sub(x.started) > originMemory || len(x.taken) > maxTaken
+}
