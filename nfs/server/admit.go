@@ -115,8 +115,28 @@ func (x *export) fenceOthers(uses func(node string) bool) error {
 	return x.expireOwners(func(owner string) bool { return !uses(ownerNode(owner)) })
 }
 
-// Fence removes all state of a client (a node that the cluster declared dead) at once instead of
-// after its lease. When it returns, the client's locks are free and cannot be reclaimed.
+// EndLeases is Fence for a node that may return in a moment. Until their next request, its clients lose their state as soon
+// as another one wants any of it. Those that the grace period waits for lose it at once.
+func (s *Server) EndLeases(volume, node string) error {
+	x, err := s.export(volume)
+	if err != nil {
+		return err
+	}
+	return x.expireOwners(func(owner string) bool {
+		if ownerNode(owner) != node {
+			return false
+		}
+		c := x.owners[owner]
+		if c == nil || x.reclaim[owner] {
+			return true
+		}
+		c.down = true
+		return false
+	})
+}
+
+// Fence removes all state of a node's clients at once instead of
+// after their lease. When it returns, the client's locks are free and cannot be reclaimed.
 func (s *Server) Fence(volume, clientID string) error {
 	x, err := s.export(volume)
 	if err != nil {

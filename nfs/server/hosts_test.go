@@ -33,6 +33,7 @@ func TestHostsAtOnce(t *testing.T) {
 				for _, name := range []string{"a", "b", "c"}[:2+seed%2] {
 					w.sites = append(w.sites, &site{name: name})
 				}
+				w.o.Alive = w.alive
 				defer w.end()
 				for i := 0; i < 12 && !t.Failed(); i++ {
 					w.storm()
@@ -92,6 +93,14 @@ func (w *world) locked(f func()) {
 	f()
 }
 
+// alive is what gossip might say of a site.
+func (w *world) alive(name string) (alive bool) {
+	w.locked(func() {
+		alive = !slices.ContainsFunc(w.sites, func(s *site) bool { return s.name == name && s.excused })
+	})
+	return alive
+}
+
 func (w *world) log(what string, s *site) {
 	w.t.Log(time.Now().Format("04:05.000"), what, s.name)
 }
@@ -144,7 +153,7 @@ func (w *world) fault(s *site) {
 	case n < 12:
 		w.log("fence", s)
 		w.locked(func() { s.excused = true })
-		must(w.t, w.server().Fence("v", s.name))
+		must(w.t, []func(volume, node string) error{w.server().Fence, w.server().EndLeases}[w.rand.IntN(2)]("v", s.name))
 	case n < 13 && !off:
 		w.log("reboot", s)
 		m.cut()

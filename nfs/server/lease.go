@@ -16,7 +16,7 @@ func (x *export) renew(c *client) {
 	if now.Sub(x.heard) > x.o.Lease/20 {
 		x.excuse(now)
 	}
-	x.heard, c.seen = now, now
+	x.heard, c.seen, c.down = now, now, false
 }
 
 type period struct{ from, to time.Time }
@@ -76,7 +76,7 @@ func (x *export) recallAgain(c *client, now time.Time) {
 func (x *export) leaseExpired(c, asking *client) bool {
 	now := x.o.Now()
 	excused := now.Sub(c.excused.to) < x.o.Lease-x.overdue() && (asking == nil || !asking.began.After(c.excused.from))
-	return c.waiting == 0 && now.Sub(c.seen) > x.o.Lease && !excused
+	return c.waiting == 0 && (c.down || now.Sub(c.seen) > x.o.Lease && !excused)
 }
 
 // abandoned reports whether a client's state is removed although nobody wants its locks.

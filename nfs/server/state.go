@@ -36,6 +36,7 @@ type client struct {
 	seen      time.Time
 	waiting   int    // its requests without a reply
 	excused   period // the last silence of the server in which it has become overdue
+	down      bool   // its lease has ended early, see EndLeases
 	reclaimed bool   // sent RECLAIM_COMPLETE
 	late      bool   // could not reclaim a file
 

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"appliance/nfs/rpc"
 	"appliance/raft/command"
@@ -135,12 +134,18 @@ func (w *worker) watchWriters(ctx context.Context) {
 	}
 }
 
-// fence revokes at once the locks of nodes that were declared down, so that
-// tasks on other nodes that share the volume do not wait for leases to expire.
-// The only writer of a volume keeps it until the next writer comes.
+// absence is what a worker has last told the server about a node that is not ready.
+type absence struct {
+	since int64 // its StatusSince, in nanoseconds
+	uses  bool  // it had tasks that mount the volume, and may go on with them
+}
+
+// fence frees the locks of nodes that were declared down, so that tasks on other nodes that share the volume do not wait
+// for leases to expire. A node keeps those that nobody wants for as long as it has its tasks. The only writer of a volume
+// keeps all until the next writer comes.
 func (w *worker) fence() {
 	before := w.fenced
-	w.fenced = map[string]time.Time{}
+	w.fenced = map[string]absence{}
 	if !w.v.server.Serves(w.identity) {
 		return
 	}
@@ -149,13 +154,18 @@ func (w *worker) fence() {
 		if n.Status == model.NodeReady || n.StartedAt.IsZero() {
 			continue
 		}
-		if _, onlyWriter := claimed(snap, w.identity, n.ID); onlyWriter {
+		uses, onlyWriter := claimed(snap, w.identity, n.ID)
+		if onlyWriter {
 			continue
 		}
-		if w.fenced[n.ID] = n.StatusSince; before[n.ID].Equal(n.StatusSince) {
+		if w.fenced[n.ID] = (absence{n.StatusSince.UnixNano(), uses}); before[n.ID] == w.fenced[n.ID] {
 			continue
 		}
-		if err := w.v.server.Fence(w.identity, n.ID); err != nil {
+		free := w.v.server.Fence
+		if uses {
+			free = w.v.server.EndLeases
+		}
+		if err := free(w.identity, n.ID); err != nil {
 			w.v.Log.Warn("cannot revoke the locks of a node that is down; they expire later", "volume", w.identity, "node", n.Name, "err", err)
 		}
 	}

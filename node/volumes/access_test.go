@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 
@@ -228,4 +229,56 @@ func clientOf(t *testing.T, v *Service, node string) *client.Client {
 	}})
 	t.Cleanup(nfs.Close)
 	return nfs
+}
+
+// A node is unreachable for a few seconds, and is back before its task is replaced.
+func TestNodeThatIsDownKeepsLocksThatNobodyWants(t *testing.T) {
+	for _, meanwhile := range []string{"nothing", "another node wants the lock", "its task is given up"} {
+		t.Run(meanwhile, func(t *testing.T) {
+			c := commandtest.New()
+			v := storage(t, c, "id-mm1", t.TempDir())
+			c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Level: command.Speaks}},
+				&command.RegisterNode{Node: model.Node{ID: "id-mm1", Name: "mm1", Role: model.RoleMaster, Status: model.NodeReady, Level: command.Speaks}},
+				&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}}})
+			c.Deploy(model.AppSpec{ID: "/test/web", Instances: 2, Volumes: []model.VolumeMount{{Name: "data", Path: "/data", Shared: true}}})
+			for _, name := range []string{"ms1", "ms2"} {
+				c.Must(&command.RegisterNode{Node: model.Node{ID: "id-" + name, Name: name, Role: model.RoleAgent, Status: model.NodeReady, StartedAt: commandtest.Start, Level: command.Speaks}})
+				c.Run("web."+name, "/test/web", name)
+			}
+			if !v.adopt(t.Context(), c.Store.Snapshot()) {
+				t.Fatal("the volume is not served")
+			}
+			by := client.Caller{C: t.Context().Done(), Owners: []string{"o"}}
+			down, other := clientOf(t, v, "id-ms1"), clientOf(t, v, "id-ms2")
+			defer down.Close() // while it can reach the server
+			defer other.Close()
+			lock := func(nfs *client.Client) *client.File {
+				f, _, err := nfs.Create(by, nil, "f", proto.SetAttr{}, false, [8]byte{})
+				if err == nil {
+					err = f.Lock(by, "o", lockrange.Range{End: 9, Write: true})
+				}
+				if err != nil {
+					t.Fatal(err)
+				}
+				return f
+			}
+			f, w := lock(down), &worker{v: v, identity: "data@1"}
+			c.Status("ms1", model.NodeDown)
+			w.fence()
+			var want error = syscall.EIO
+			switch meanwhile {
+			case "nothing":
+				want = nil
+			case "another node wants the lock":
+				lock(other)
+			default:
+				c.Observe("web.ms1", model.TaskLost, nil)
+				w.fence()
+			}
+			c.Status("ms1", model.NodeReady)
+			if err := f.Write(by, 0, []byte("x")); err != want {
+				t.Errorf("a write under the lock: %v", err)
+			}
+		})
+	}
 }

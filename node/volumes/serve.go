@@ -55,7 +55,7 @@ type worker struct {
 	v        *Service
 	identity string
 	opening  chan struct{}             // limits how many volumes the master opens at a time, for a while
-	fenced   map[string]time.Time      // node id -> its StatusSince when it was fenced
+	fenced   map[string]absence        // by node id
 	busy     atomic.Pointer[time.Time] // since when reconcile has not succeeded; nil: it has
 
 	mu      sync.Mutex // held while the volume is opened, closed or handed over
