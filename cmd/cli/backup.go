@@ -24,7 +24,7 @@ func (a *app) backupCmd() *cobra.Command {
 		Long: `Copy the whole cluster to an encrypted repository: the state with all settings and
 secrets, images and volumes. Each volume is copied as it is at one moment, while apps
 use it. Local volumes, directories of nodes and other NFS servers are left out. After the
-first backup only what has changed is stored.
+first backup only the pieces that have changed are stored, each of 0.5 to 8 MiB.
 
 The REPOSITORY is a directory on the master on which you run the command, such as a
 mounted disk of another machine, or one of these:
