@@ -24,6 +24,7 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
+	"appliance/raft/needs"
 	"appliance/raft/state"
 	"appliance/registry/mirror"
 	"appliance/sched"
@@ -59,8 +60,11 @@ func TestScripts(t *testing.T) {
 				e.Setenv(name, "")
 			}
 			e.Setenv("GORACE", "atexit_sleep_ms=0") // without it each command of a race build takes a second
-			if strings.HasPrefix(e.T().(testing.TB).Name(), "TestScripts/cluster") {
+			switch t := e.T().(testing.TB); {
+			case strings.HasPrefix(t.Name(), "TestScripts/cluster"):
 				return serveCluster(e)
+			case strings.HasPrefix(t.Name(), "TestScripts/root"):
+				needs.Root(t)
 			}
 			return nil
 		},

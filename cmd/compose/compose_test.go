@@ -276,6 +276,9 @@ func TestPrivateFilesBecomeSecrets(t *testing.T) {
 	}
 	const name = "shop-web-etc-nginx-tls.key"
 	want := []model.ContainerFile{{Path: "/etc/nginx/tls.key", Secret: name, Mode: 0o600}}
+	if owner := uint32(os.Geteuid()); owner != 0 {
+		want[0].UID = &owner
+	}
 	if got := p.Services[0].Spec.Container.Files; !reflect.DeepEqual(got, want) || !reflect.DeepEqual(p.Secrets, []Secret{{name, []byte("PRIVATE")}}) {
 		t.Errorf("%+v, secrets %q", got, p.Secrets)
 	}

@@ -26,6 +26,7 @@ import (
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
+	"appliance/raft/needs"
 	"appliance/raft/state"
 	"appliance/sched/runtime"
 )
@@ -69,6 +70,7 @@ func volumesForFiles(t *testing.T) *Service {
 }
 
 func TestCopyFilesOfAVolume(t *testing.T) {
+	needs.Root(t) // for owners
 	v := volumesForFiles(t)
 	from, long := t.TempDir(), strings.Repeat("0123456789abcde\n", 300_000) // several requests
 	when := time.Unix(1_600_000_000, 123_456_789)
@@ -189,11 +191,12 @@ func TestErrorsOfFiles(t *testing.T) {
 	}
 }
 
-// archiveOf returns an archive with the given entries. Their files are full of x.
+// archiveOf returns an archive with the given entries. Their files are full of x, and belong to the user of the test.
 func archiveOf(t *testing.T, headers ...*tar.Header) *bytes.Buffer {
 	var out bytes.Buffer
 	w := tar.NewWriter(&out)
 	for _, h := range headers {
+		h.Uid, h.Gid, h.Mode = os.Geteuid(), os.Getegid(), cmp.Or(h.Mode, 0o700)
 		if err := w.WriteHeader(h); err != nil {
 			t.Fatal(err)
 		}
@@ -497,6 +500,7 @@ func TestLinksInPaths(t *testing.T) {
 
 // Databases keep sockets beside their data. They are listed as what they are, and not copied.
 func TestSocketsAndPipes(t *testing.T) {
+	needs.Root(t) // for owners
 	v := volumesForFiles(t)
 	for name, kind := range map[string]uint32{"socket": proto.Sock, "pipe": proto.Fifo} {
 		withTree(t, v, "shared", func(tree shell.Tree) {
