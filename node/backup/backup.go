@@ -225,9 +225,7 @@ func (s *Service) Create(ctx context.Context, p Place, keep int, report func(str
 		return Backup{}, err // not for the state: it may be an address with a password
 	}
 	defer storage.Close()
-	scaledDown := frozenAndScaledDown(s.Store.Snapshot()) // a complete backup deletes the record that names them
 	b, err := s.create(ctx, p, storage, keep, report)
-	b.scaledDown = scaledDown
 	if err != nil && b.Advice() != "" {
 		report(strings.TrimPrefix(b.Advice(), "; "))
 	}
@@ -239,8 +237,6 @@ func (s *Service) Create(ctx context.Context, p Place, keep int, report func(str
 		s.failed(ctx, p, b, err.Error())
 	case b.Flaws() != "":
 		s.failed(ctx, p, b, "the last one is not complete: "+b.Flaws()+" (the log of the master that made it says why)") // what a hook prints may be secret
-	case len(scaledDown) > 0:
-		s.failed(ctx, p, b, "an earlier one could not run all commands of apps")
 	}
 	return b, err
 }
@@ -254,6 +250,7 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 		return b, err
 	}
 	repo.Owner = s.Node
+	scaledDown := frozenAndScaledDown(s.Store.Snapshot())
 	err = repo.Locked(ctx, false, func(ctx context.Context) error {
 		made, err := s.write(ctx, repo, report)
 		b.Missing = describe(made).Missing // for Advice, also if it fails
@@ -270,6 +267,7 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 		b.Bytes = size
 		return err
 	})
+	b.scaledDown = scaledDown
 	if isFull(err) && !errors.Is(err, restic.ErrDamaged) && !errors.Is(err, restic.ErrNoLock) && keep > 0 { // or it would stay full
 		report("the disk is full: deleting old backups")
 		again, failed := restic.Open(ctx, storage, p.Password) // repo has pieces that were not stored
@@ -289,6 +287,9 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 	}
 	if b.Flaws() == "" {
 		s.record(ctx, &command.RecordBackup{At: b.Time, Where: p.Repository})
+		if len(scaledDown) > 0 { // that has deleted the record that names them
+			s.failed(context.WithoutCancel(ctx), p, b, "an earlier one could not run all commands of apps")
+		}
 	}
 	if err := repo.Damage(ctx); err != nil {
 		return b, p.storedBut(b, "earlier ones cannot be read", err)
