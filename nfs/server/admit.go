@@ -122,16 +122,13 @@ func (s *Server) EndLeases(volume, node string) error {
 	if err != nil {
 		return err
 	}
+	x.mu.Lock()
+	for owner, c := range x.owners {
+		c.down = c.down || ownerNode(owner) == node
+	}
+	x.mu.Unlock()
 	return x.expireOwners(func(owner string) bool {
-		if ownerNode(owner) != node {
-			return false
-		}
-		c := x.owners[owner]
-		if c == nil || x.reclaim[owner] {
-			return true
-		}
-		c.down = true
-		return false
+		return ownerNode(owner) == node && (x.owners[owner] == nil || x.reclaim[owner])
 	})
 }
 

@@ -35,6 +35,8 @@ type export struct {
 	bootTag uint32
 	verf    [8]byte // write verifier: new at every start
 	started time.Time
+	// firstNew is the first inode that is younger than the start.
+	firstNew store.Ino
 
 	// admission is held while a connection is admitted, so that a node cannot be admitted while it is
 	// being fenced.
@@ -83,7 +85,7 @@ func newExport(name string, v *store.Volume, f volumeFile, o Options, primary *c
 			x.log.Warn("cannot remove a client that has ended", "client", c, "err", err)
 		}
 	}
-	v.KeepOrphans() // until the grace period ends
+	x.firstNew = v.KeepOrphans() // until the grace period ends
 	for _, s := range v.Origins() {
 		x.oldSess[s] = x.started
 	}

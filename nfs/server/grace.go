@@ -3,24 +3,21 @@ package server
 import (
 	"time"
 
+	"appliance/nfs/proto"
 	"appliance/nfs/store"
 )
 
 // After a start, clients get their opens and locks back before others can have them (RFC 8881 section 8.4.2; DESIGN.md, The
-// grace period). All but inGrace and waitsForReclaims is called with export.mu held.
+// grace period). The methods are called with export.mu held, except inGrace and inStrictGrace.
 
-const (
-	// strictGrace is how long all wait for clients on nodes that do not answer.
-	strictGrace = 3 * time.Second
-	// maxTaken is about the number of taken files at which the grace period ends.
-	maxTaken = 1 << 16
-)
+// strictTime is how long all wait for clients on nodes that do not answer.
+const strictTime = 3 * time.Second
 
 // grace reports whether clients may still reclaim.
 func (x *export) grace() bool { return x.reclaim != nil }
 
-// onlyReclaims reports whether other opens, locks and changes of names must wait.
-func (x *export) onlyReclaims() bool { return x.grace() && x.taken == nil }
+// strictGrace reports whether other opens, locks and changes of names must wait.
+func (x *export) strictGrace() bool { return x.grace() && x.taken == nil }
 
 // inGrace is grace with the lock.
 func (x *export) inGrace() bool {
@@ -29,21 +26,35 @@ func (x *export) inGrace() bool {
 	return x.grace()
 }
 
-// waitsForReclaims is onlyReclaims with the lock.
-func (x *export) waitsForReclaims() bool {
+// inStrictGrace is strictGrace with the lock.
+func (x *export) inStrictGrace() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.onlyReclaims()
+	return x.strictGrace()
 }
 
-// mayReclaim reports whether a client gets back what it had of a file.
-func (x *export) mayReclaim(c *client, ino store.Ino) bool {
-	return !c.reclaimed && x.reclaim[c.owner] && !x.taken[ino]
+// mayReclaim returns whether a client gets back what it had of a file. After NFS4ERR_NO_GRACE, Linux reclaims no other file.
+func (x *export) mayReclaim(c *client, ino store.Ino) proto.Status {
+	switch {
+	case c.reclaimed || !x.reclaim[c.owner]:
+		c.late = true
+		return proto.ErrNoGrace
+	case x.taken[ino]:
+		c.late = true
+		return proto.ErrReclaimBad
+	}
+	return proto.OK
 }
 
-// take notes that a file is locked or written other than by a reclaim.
+// maySendAgain reports whether a client that is reclaiming may repeat the writes to a file that a restart has lost. Others
+// must not have written since, nor have had a lock of it that may guard the file.
+func (x *export) maySendAgain(c *client, ino store.Ino) bool {
+	return x.strictGrace() || x.grace() && !x.taken[ino] && !c.late
+}
+
+// take notes that a file is written or locked other than by a reclaim, or is found to have no lock.
 func (x *export) take(ino store.Ino) {
-	if x.taken != nil {
+	if x.taken != nil && ino < x.firstNew {
 		x.taken[ino] = true
 	}
 }
@@ -52,7 +63,7 @@ func (x *export) take(ino store.Ino) {
 // the files that nobody has taken. That is known only in memory, so they cannot after the next restart.
 func (x *export) relaxGrace() {
 	delegated := x.awaited.Load() || x.delegation.Load() != nil // that client may have changes to any file
-	if !x.onlyReclaims() || delegated || x.o.Alive == nil || x.o.Now().Sub(x.started) < strictGrace {
+	if !x.strictGrace() || delegated || x.o.Alive == nil || x.o.Now().Sub(x.started) < strictTime {
 		return
 	}
 	for owner := range x.reclaim {
@@ -111,5 +122,5 @@ func (x *export) maybeEndGrace() {
 func (x *export) graceExpired() bool {
 	now := x.o.Now()
 	reachable := now.Sub(x.answering.to) <= x.o.Lease && x.answering.to.Sub(x.answering.from) >= x.o.Lease
-	return now.Sub(x.started) > x.o.Grace && reachable || now.Sub(x.started) > originMemory || len(x.taken) > maxTaken
+	return now.Sub(x.started) > x.o.Grace && reachable || now.Sub(x.started) > originMemory
 }

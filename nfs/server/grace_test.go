@@ -604,7 +604,7 @@ func withSilentNode(t *testing.T, prepare func(r *rig, silent, other *host) (tes
 		r.crash()
 		began := time.Now()
 		r.file(other.Client, "new")
-		if took := time.Since(began); took < strictGrace || took > strictGrace+2*time.Second {
+		if took := time.Since(began); took < strictTime || took > strictTime+2*time.Second {
 			t.Errorf("the other host waited for %s", took)
 		}
 		test()
@@ -615,7 +615,7 @@ func withSilentNode(t *testing.T, prepare func(r *rig, silent, other *host) (tes
 func TestSilentNodeLosesOnlyWhatOthersTake(t *testing.T) {
 	withSilentNode(t, func(r *rig, silent, other *host) func() {
 		files := map[string]*nfsclient.File{}
-		for _, name := range []string{"own", "read", "removed", "locked", "written", "truncated"} {
+		for _, name := range []string{"own", "read", "removed", "locked", "tested", "written", "truncated"} {
 			files[name] = r.file(silent.Client, name)
 			r.lock(files[name], nil)
 		}
@@ -623,11 +623,14 @@ func TestSilentNodeLosesOnlyWhatOthersTake(t *testing.T) {
 			r.content(r.file(other.Client, "read"), "")
 			locked := r.file(other.Client, "locked")
 			r.lock(locked, nil)
+			if _, held, err := r.file(other.Client, "tested").TestLock(never, "o", whole); held || err != nil {
+				r.t.Error("the test of a lock:", held, err)
+			}
 			_, _, err := other.Create(never, nil, "truncated", proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}, false, [8]byte{})
 			must(r.t, errors.Join(err, locked.Unlock(holder, "o", whole), other.Remove(never, nil, "removed"), r.file(other.Client, "written").Write(never, 0, []byte("x"))))
 			time.Sleep(r.server().o.Lease)
 			silent.heal()
-			for name, want := range map[string]error{"own": nil, "read": nil, "removed": nil, "locked": syscall.EIO, "written": syscall.EIO, "truncated": syscall.EIO} {
+			for name, want := range map[string]error{"own": nil, "read": nil, "removed": nil, "locked": syscall.EIO, "tested": syscall.EIO, "written": syscall.EIO, "truncated": syscall.EIO} {
 				if err := files[name].Write(holder, 0, []byte("late")); err != want {
 					r.t.Errorf("a write under the lock of %s: %v", name, err)
 				}
@@ -709,13 +712,38 @@ func TestSilentNodeSendsAgainWhatOverwritesNothing(t *testing.T) {
 			r.disconnect() // the reply may be lost
 		})
 		a.heal()
-		must(r.t, own.Commit(never))
-		if err := both.Commit(never); err != nil && (err != syscall.EIO || !overwritten.Load()) {
-			r.t.Error(err)
+		lost := own.Commit(never)
+		for _, err := range []error{lost, both.Commit(never)} {
+			if err != nil && (err != syscall.EIO || !overwritten.Load()) {
+				r.t.Error(err)
+			}
 		}
 		a.intercept(nil)
-		r.content(r.file(b.Client, "own"), "old")
+		r.content(r.file(b.Client, "own"), map[bool]string{false: "old", true: ""}[lost != nil])
 		r.content(next, map[bool]string{false: "old", true: "new"}[overwritten.Load()])
+	})
+}
+
+// One file has the lock, and another the data.
+func TestSilentNodeSendsNothingAgainAfterALostLock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		r.o.Alive = func(node string) bool { return node != "a" }
+		a, b := r.host("a"), r.host("b")
+		data, next := r.file(a.Client, "data"), r.file(b.Client, "data")
+		r.lock(r.file(a.Client, "lock"), nil)
+		disk := r.copied()
+		must(t, data.Write(never, 0, []byte("old")))
+		a.cut()
+		r.disk()
+		r.restartWith(disk)
+		r.lock(r.file(b.Client, "lock"), nil)
+		r.content(next, "")
+		a.heal()
+		if err := data.Commit(never); err != syscall.EIO {
+			t.Error("the fsync of lost data:", err)
+		}
+		r.content(next, "")
 	})
 }
 

@@ -34,7 +34,7 @@ func opCreate(c *compound) proto.Status {
 	var ino store.Ino
 	var done bool
 	if ino, done = c.x.vol.Done(c.currentOrigin()); !done {
-		if c.x.waitsForReclaims() {
+		if c.x.inStrictGrace() {
 			return proto.ErrGrace
 		}
 		if !c.may(d, 3) {
@@ -97,7 +97,7 @@ func opRemove(c *compound) proto.Status {
 			return c.fail(err)
 		case !c.mayDelete(d, a):
 			return proto.ErrAccess
-		case c.x.waitsForReclaims():
+		case c.x.inStrictGrace():
 			return proto.ErrGrace
 		}
 		defer c.awaitLeases(changeOf{d, name})()
@@ -153,7 +153,7 @@ func (c *compound) rename(sd, dd store.Attr, from, to string) proto.Status {
 		return proto.ErrAccess
 	case a.Kind == proto.Dir && sd.Ino != dd.Ino && !c.may(a, 2): // its ".." changes
 		return proto.ErrAccess
-	case c.x.waitsForReclaims():
+	case c.x.inStrictGrace():
 		return proto.ErrGrace
 	}
 	defer c.awaitLeases(changeOf{sd, from}, changeOf{dd, to})()
@@ -178,7 +178,7 @@ func opLink(c *compound) proto.Status {
 		switch {
 		case !c.may(d, 3):
 			return proto.ErrAccess
-		case c.x.waitsForReclaims():
+		case c.x.inStrictGrace():
 			return proto.ErrGrace
 		}
 		defer c.awaitLeases(changeOf{in: d})()

@@ -27,7 +27,7 @@ func (c *compound) checkStateid(s proto.Stateid, access uint32) proto.Status {
 		s = c.sid
 	}
 	if s == proto.Anonymous || s == proto.Bypass {
-		if x.onlyReclaims() {
+		if x.strictGrace() {
 			return proto.ErrGrace
 		}
 		for _, o := range x.files[c.cur].openList() {
@@ -48,7 +48,7 @@ func (c *compound) checkStateid(s proto.Stateid, access uint32) proto.Status {
 		return proto.ErrBadStateid
 	case o.access&access == 0:
 		return proto.ErrOpenMode
-	case access == proto.AccessWrite && !c.client.reclaimed && (!x.grace() || x.taken[c.cur]): // old data, and others may have written since
+	case access == proto.AccessWrite && !c.client.reclaimed && !x.maySendAgain(c.client, c.cur):
 		return proto.ErrNoGrace
 	}
 	return proto.OK

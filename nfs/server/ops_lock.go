@@ -93,9 +93,11 @@ func (c *compound) lock(sid proto.Stateid, isNew bool, owner string, r lockrange
 		return proto.ErrBadStateid
 	case r.Write && o.access&proto.AccessWrite == 0, !r.Write && o.access&proto.AccessRead == 0:
 		return proto.ErrOpenMode
-	case reclaim && !x.mayReclaim(c.client, c.cur):
-		return proto.ErrNoGrace
-	case !reclaim && x.onlyReclaims():
+	case reclaim:
+		if st := x.mayReclaim(c.client, c.cur); st != proto.OK {
+			return st
+		}
+	case x.strictGrace():
 		return proto.ErrGrace
 	}
 	if l != nil {
@@ -168,12 +170,13 @@ func opLockt(c *compound) proto.Status {
 	}
 	c.x.mu.Lock()
 	defer c.x.mu.Unlock()
-	if c.x.onlyReclaims() {
+	if c.x.strictGrace() {
 		return proto.ErrGrace
 	}
 	if h, hr := c.x.conflict(c.client, owner, c.cur, r); h != nil {
 		return c.denied(h, hr)
 	}
+	c.x.take(c.cur)
 	return proto.OK
 }
 

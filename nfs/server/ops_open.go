@@ -137,13 +137,9 @@ func (c *compound) mayClaim(a openArgs) proto.Status {
 	c.x.mu.Lock()
 	defer c.x.mu.Unlock()
 	if a.claim == proto.ClaimPrevious {
-		if !c.x.mayReclaim(c.client, c.cur) {
-			c.client.late = true
-			return proto.ErrNoGrace
-		}
-		return proto.OK
+		return c.x.mayReclaim(c.client, c.cur)
 	}
-	if c.x.onlyReclaims() || !c.client.reclaimed && !c.client.late {
+	if c.x.strictGrace() || !c.client.reclaimed && !c.client.late {
 		return proto.ErrGrace
 	}
 	return proto.OK

@@ -457,11 +457,13 @@ func (v *Tree) Unpin(ino Ino) error {
 	return v.freeUnused(n)
 }
 
-// KeepOrphans lets no inode that exists now be freed before FreeOrphans: clients may still reclaim it.
-func (v *Tree) KeepOrphans() {
+// KeepOrphans lets no inode that exists now be freed before FreeOrphans: clients may still reclaim it. It returns the
+// lowest number that a new one can get.
+func (v *Tree) KeepOrphans() Ino {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.keptBelow = v.t.nextIno
+	return v.keptBelow
 }
 
 // FreeOrphans frees inodes that were unlinked but open before a restart, and have not been

@@ -141,7 +141,7 @@ type absence struct {
 }
 
 // fence frees the locks of nodes that were declared down, so that tasks on other nodes that share the volume do not wait
-// for leases to expire. A node keeps those that nobody wants for as long as it has its tasks. The only writer of a volume
+// for leases to expire. A node keeps those that nobody wants until its tasks are replaced. The only writer of a volume
 // keeps all until the next writer comes.
 func (w *worker) fence() {
 	before := w.fenced
@@ -154,10 +154,10 @@ func (w *worker) fence() {
 		if n.Status == model.NodeReady || n.StartedAt.IsZero() {
 			continue
 		}
-		uses, onlyWriter := claimed(snap, w.identity, n.ID)
-		if onlyWriter {
+		if _, onlyWriter := claimed(snap, w.identity, n.ID); onlyWriter {
 			continue
 		}
+		uses := slices.ContainsFunc(claims(snap, w.identity, n.ID), func(c model.Claim) bool { return !state.Tasks.Get(snap, c.Task).Stop })
 		if w.fenced[n.ID] = (absence{n.StatusSince.UnixNano(), uses}); before[n.ID] == w.fenced[n.ID] {
 			continue
 		}

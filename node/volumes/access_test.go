@@ -233,7 +233,7 @@ func clientOf(t *testing.T, v *Service, node string) *client.Client {
 
 // A node is unreachable for a few seconds, and is back before its task is replaced.
 func TestNodeThatIsDownKeepsLocksThatNobodyWants(t *testing.T) {
-	for _, meanwhile := range []string{"nothing", "another node wants the lock", "its task is given up"} {
+	for _, meanwhile := range []string{"nothing", "another node wants the lock", "its task is replaced"} {
 		t.Run(meanwhile, func(t *testing.T) {
 			c := commandtest.New()
 			v := storage(t, c, "id-mm1", t.TempDir())
@@ -272,7 +272,7 @@ func TestNodeThatIsDownKeepsLocksThatNobodyWants(t *testing.T) {
 			case "another node wants the lock":
 				lock(other)
 			default:
-				c.Observe("web.ms1", model.TaskLost, nil)
+				c.Stop("web.ms1")
 				w.fence()
 			}
 			c.Status("ms1", model.NodeReady)

@@ -128,6 +128,7 @@ func (w *worker) open(ctx context.Context, stay bool) (done bool) {
 		v.Log.Info("cannot begin to serve a volume yet", "volume", w.identity, "err", err)
 		return false
 	}
+	w.fenced = nil // leases that have ended are not in the log
 	return w.lead(ctx, vol)
 }
 
