@@ -34,7 +34,7 @@ func (a *app) volumesCreateCmd() *cobra.Command {
 		Long: `Create an empty volume before an app needs it. That is only necessary for settings:
 volumes that an app file names are created by themselves, with no limit but its
 "size", and everybody in the container can write to them.`,
-		Example: "  appliance volumes create uploads --size 10G\n  appliance volumes create pgdata --owner 999:999 --mode 0700",
+		Example: "  appliance volumes create uploads --env production --size 10G\n  appliance volumes create pgdata --env test --owner 999:999 --mode 0700",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			in.Name = args[0]
 			if in.MaxBytes, err = parseSize(size); err != nil {

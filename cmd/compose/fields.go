@@ -200,7 +200,7 @@ var Fields = []Field{
 	{deploy + ".update_config", "delay max_failure_ratio", Ignored, "", nil},
 	{deploy + ".update_config", "failure_action", Ignored, "a failing release is always rolled back", oneOf("rollback")},
 
-	{"volumes.*", "name external", Works, "the cluster volume PROJECT-VOLUME-ENV, or the one with the given name. An external one must exist: `appliance volumes create NAME`", nil},
+	{"volumes.*", "name external", Works, "the cluster volume PROJECT-VOLUME-ENV, or the one with the given name. An external one must exist: `appliance volumes create NAME --env ENV`", nil},
 	{"volumes.*.external", "name", Works, "", nil},
 	{"volumes.*", "driver", Refused, "the data would be elsewhere", oneOf("local", "default")},
 	{"volumes.*", "driver_opts", Refused, "the data would be elsewhere. A directory of this machine (o: bind) works, and so does one of an NFS server (type: nfs)", knownOptions},

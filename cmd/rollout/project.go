@@ -170,7 +170,7 @@ func (p *Project) checkVolumes(ctx context.Context) error {
 			name = strings.NewReplacer("{env}", p.Env, "{instance}", "0").Replace(name)
 			if !slices.ContainsFunc(volumes, func(v api.VolumeView) bool { return v.Name == name }) {
 				return model.Errorf(model.CodeNotFound, "there is no volume %s", name).Because("%s mounts it, and an external volume is not created", s.Name).
-					Try("compare the name with: appliance volumes; or create an empty one: appliance volumes create %s", name)
+					Try("compare the name with: appliance volumes; or create an empty one: appliance volumes create %s --env %s", name, p.Env)
 			}
 		}
 	}

@@ -186,7 +186,7 @@ func (v *Service) Mount(ctx context.Context, wanted string) (string, error) {
 	if err := mount.Mount(ctx, spec); err != nil {
 		fix := "the node that serves it must be alive; see which one it is: appliance volumes"
 		if env, n := state.Environments.Get(snap, vol.Env), state.Nodes.Get(snap, v.Node.ID); env != nil && n != nil && !env.Selects(n) {
-			fix = fmt.Sprintf("only nodes of %s may mount it; use another name, or a copy without an environment: appliance volumes clone %s NAME", env.Name, name)
+			fix = fmt.Sprintf("only nodes of %s may mount it; use another name, or a copy: appliance volumes clone %s NAME --env ENV", env.Name, name)
 		}
 		return "", model.Errorf(model.CodeUnavailable, "volume %s cannot be mounted", name).Because("%v", err).Try("%s", fix)
 	}

@@ -48,7 +48,7 @@ func sizeWarnings(doc map[string]any) (out []string) {
 	for _, v := range volumes {
 		volume, _ := v.(map[string]any)
 		if e, _ := volume["external"].(map[string]any); e["size"] != nil && fmt.Sprint(e["size"]) != "0" {
-			out = append(out, fmt.Sprintf("external.size has no effect: use appliance volumes create %[1]v --size %[2]vG, or later appliance volumes resize %[1]v %[2]vG", e["name"], e["size"]))
+			out = append(out, fmt.Sprintf("external.size has no effect: use appliance volumes create %[1]v --env ENV --size %[2]vG, or later appliance volumes resize %[1]v %[2]vG", e["name"], e["size"]))
 		}
 	}
 	return out

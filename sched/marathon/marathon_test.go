@@ -722,7 +722,7 @@ func TestOptionsOfVolumes(t *testing.T) {
 		t.Fatal(err)
 	}
 	res.Body.Close()
-	if got := res.Header.Get("Warning"); !strings.Contains(got, "volumes create data --size 10G") {
+	if got := res.Header.Get("Warning"); !strings.Contains(got, "volumes create data --env ENV --size 10G") {
 		t.Errorf("status %d, warning %q", res.StatusCode, got)
 	}
 	if got := state.Releases.Get(r.Store.Snapshot(), model.ReleaseKey("/test/a", 1)).Spec.Volumes; !got[0].ReadOnly {
