@@ -72,6 +72,26 @@ func (x *export) free(cl *client, cn *conn) bool {
 	return false
 }
 
+// Delegates returns the nodes that may have a volume for themselves, and changes that they have not sent. It is empty if
+// the volume is not served here.
+func (s *Server) Delegates(volume string) (nodes []string) {
+	x, err := s.export(volume)
+	if err != nil {
+		return nil
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if d := x.delegation.Load(); d != nil {
+		return []string{ownerNode(d.c.owner)}
+	}
+	if x.awaited.Load() { // the log does not say which one
+		for owner := range x.reclaim {
+			nodes = append(nodes, ownerNode(owner))
+		}
+	}
+	return nodes
+}
+
 // admitted reports whether no other client has the volume for itself. A retry in an old session waits for that as long as its
 // connection lasts: after NFS4ERR_DELAY the client would send a new request, which would be executed once more.
 func (c *compound) admitted() bool {

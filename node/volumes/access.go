@@ -42,6 +42,11 @@ func claimed(snap *state.Snapshot, identity, node string) (uses, onlyWriter bool
 	return len(all) > 0, slices.ContainsFunc(all, func(c model.Claim) bool { return c.OneWriter })
 }
 
+// goesOn reports whether a node has a task that mounts the volume, and has not been told to stop or been replaced.
+func goesOn(snap *state.Snapshot, identity, node string) bool {
+	return slices.ContainsFunc(claims(snap, identity, node), func(c model.Claim) bool { return !state.Tasks.Get(snap, c.Task).Stop })
+}
+
 // claims returns those of the node's live tasks on the volume. A removed volume has none.
 func claims(snap *state.Snapshot, identity, node string) (out []model.Claim) {
 	vol := identified(snap, identity)
@@ -157,7 +162,7 @@ func (w *worker) fence() {
 		if _, onlyWriter := claimed(snap, w.identity, n.ID); onlyWriter {
 			continue
 		}
-		uses := slices.ContainsFunc(claims(snap, w.identity, n.ID), func(c model.Claim) bool { return !state.Tasks.Get(snap, c.Task).Stop })
+		uses := goesOn(snap, w.identity, n.ID)
 		if w.fenced[n.ID] = (absence{n.StatusSince.UnixNano(), uses}); before[n.ID] == w.fenced[n.ID] {
 			continue
 		}

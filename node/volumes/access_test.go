@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -280,5 +281,46 @@ func TestNodeThatIsDownKeepsLocksThatNobodyWants(t *testing.T) {
 				t.Errorf("a write under the lock: %v", err)
 			}
 		})
+	}
+}
+
+// The service of the writer's machine is stopped, and an operator looks at the files meanwhile.
+func TestLookAtFilesDoesNotTakeTheVolumeFromAnAbsentWriter(t *testing.T) {
+	c := commandtest.New()
+	v := storage(t, c, "id-mm1", t.TempDir())
+	c.Node("mm1", "192.0.2.1", model.RoleMaster)
+	c.Node("ms1", "192.0.2.2", model.RoleAgent)
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}}})
+	c.Deploy(model.AppSpec{ID: "/test/db", Instances: 1, Volumes: []model.VolumeMount{{Name: "data", Path: "/data"}}})
+	c.Run("db.1", "/test/db", "ms1")
+	if !v.adopt(t.Context(), c.Store.Snapshot()) {
+		t.Fatal("the volume is not served")
+	}
+	writer := clientOf(t, v, "id-ms1")
+	defer writer.Close() // while it can reach the server
+	if _, err := writer.Getattr(client.Caller{C: t.Context().Done()}, nil); err != nil {
+		t.Fatal(err)
+	}
+	writer.Take()
+	eventually(t, "it has the volume for itself", func() bool { return writer.Exclusive() != 0 })
+	look := func(alive bool) error {
+		v.Alive = func(string) bool { return alive }
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, end, err := v.tree(ctx, state.Volumes.Get(c.Store.Snapshot(), "data"))
+		if err == nil {
+			end()
+		}
+		return err
+	}
+	if err := look(false); err == nil || !strings.Contains(err.Error(), "ms1 runs its app") {
+		t.Error("while the writer is away:", err)
+	}
+	if err := look(true); err != nil {
+		t.Error("while it answers:", err)
+	}
+	c.Stop("db.1")
+	if err := look(false); err != nil {
+		t.Error("after it was given up:", err)
 	}
 }

@@ -24,6 +24,7 @@ import (
 	"appliance/nfs/server"
 	"appliance/node/shell"
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 	"appliance/raft/state"
 	"appliance/sched/runtime"
 )
@@ -251,6 +252,9 @@ func (v *Service) tree(ctx context.Context, vol *model.Volume) (tree shell.Tree,
 		}
 		return shell.Dir{Root: root}, func() { root.Close() }, nil
 	}
+	if err := v.awaitDelegates(ctx, vol); err != nil {
+		return nil, nil, err
+	}
 	t := &volumeTree{ctx: ctx, dir: "."}
 	var stop func()
 	t.served, stop = v.whileReachable(context.WithoutCancel(ctx), vol, fileSyncs, t.stalled) // an interrupted copy still tidies up
@@ -267,6 +271,25 @@ func (v *Service) tree(ctx context.Context, vol *model.Volume) (tree shell.Tree,
 	rand.Read(cfg.Verifier[:])
 	t.c = client.New(cfg)
 	return t, func() { t.c.Close(); stop() }, nil
+}
+
+// awaitDelegates returns an error if a node that does not answer has a volume for itself, unless that ends soon. To use the
+// volume would take it from that node, whose app would lose changes and get EIO.
+func (v *Service) awaitDelegates(ctx context.Context, vol *model.Volume) error {
+	ctx, cancel := context.WithTimeout(ctx, failoverTime)
+	defer cancel()
+	for {
+		snap, nodes := v.Store.Snapshot(), v.server.Delegates(vol.Identity())
+		i := slices.IndexFunc(nodes, func(node string) bool { return goesOn(snap, vol.Identity(), node) && !v.Alive(node) })
+		if i < 0 {
+			return nil
+		}
+		if sleep.For(ctx, redialEvery) != nil {
+			return model.Errorf(model.CodeConflict, "the files of volume %s cannot be used now", vol.Name).
+				Because("%s runs its app, may have changes that it has not sent, and does not answer", nodeName(snap, nodes[i])).
+				Try("wait until it is back; or use what the masters have: appliance volumes snapshot %s", vol.Name)
+		}
+	}
 }
 
 // volumeTree is the shell.Tree of a volume that a master serves. It uses the volume like a mount does, so locks,
