@@ -116,7 +116,8 @@ func (x *export) fenceOthers(uses func(node string) bool) error {
 }
 
 // EndLeases is Fence for a node that may return in a moment. Until their next request, its clients lose their state as soon
-// as another one wants any of it. Those that the grace period waits for lose it at once.
+// as another one wants any of it. Those that the grace period waits for lose it at once. The end of a lease is not
+// durable: call it again after the volume was opened. Its errors are those of Fence.
 func (s *Server) EndLeases(volume, node string) error {
 	x, err := s.export(volume)
 	if err != nil {
@@ -132,14 +133,14 @@ func (s *Server) EndLeases(volume, node string) error {
 	})
 }
 
-// Fence removes all state of a node's clients at once instead of
-// after their lease. When it returns, the client's locks are free and cannot be reclaimed.
-func (s *Server) Fence(volume, clientID string) error {
+// Fence removes all state of a node's clients at once instead of after their lease. When it returns nil, their locks are
+// free and cannot be reclaimed. It fails if the volume is not served here, or its log cannot be written.
+func (s *Server) Fence(volume, node string) error {
 	x, err := s.export(volume)
 	if err != nil {
 		return err
 	}
-	return x.expireOwners(func(owner string) bool { return ownerNode(owner) == clientID })
+	return x.expireOwners(func(owner string) bool { return ownerNode(owner) == node })
 }
 
 // skipFormerUsers keeps connected hosts from waiting in the grace period for a node whose last task has ended since they

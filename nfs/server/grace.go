@@ -1,6 +1,8 @@
 package server
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	"appliance/nfs/proto"
@@ -33,7 +35,8 @@ func (x *export) inStrictGrace() bool {
 	return x.strictGrace()
 }
 
-// mayReclaim returns whether a client gets back what it had of a file. After NFS4ERR_NO_GRACE, Linux reclaims no other file.
+// mayReclaim returns whether a client gets back what it had of a file; if not, that is late from now on. A taken file is
+// NFS4ERR_RECLAIM_BAD: after NFS4ERR_NO_GRACE, Linux reclaims no other.
 func (x *export) mayReclaim(c *client, ino store.Ino) proto.Status {
 	switch {
 	case c.reclaimed || !x.reclaim[c.owner]:
@@ -47,7 +50,7 @@ func (x *export) mayReclaim(c *client, ino store.Ino) proto.Status {
 }
 
 // maySendAgain reports whether a client that is reclaiming may repeat the writes to a file that a restart has lost. Others
-// must not have written since, nor have had a lock of it that may guard the file.
+// must not have taken this file, nor any other of the client's, whose lock may guard this one.
 func (x *export) maySendAgain(c *client, ino store.Ino) bool {
 	return x.strictGrace() || x.grace() && !x.taken[ino] && !c.late
 }
@@ -71,14 +74,13 @@ func (x *export) relaxGrace() {
 			return
 		}
 	}
-	for _, c := range x.owners {
-		if c.reclaimed && x.unlistAbsent() == nil {
-			x.log.Warn("volume serves without clients whose nodes do not answer: they lose their locks on files that others lock or write",
-				"clients", len(x.reclaim), "after", x.o.Now().Sub(x.started))
-			x.taken = map[store.Ino]bool{}
-			return
-		}
+	anyWaits := slices.ContainsFunc(slices.Collect(maps.Values(x.owners)), func(c *client) bool { return c.reclaimed })
+	if !anyWaits || x.unlistAbsent() != nil {
+		return
 	}
+	x.log.Warn("volume serves without clients whose nodes do not answer: they lose their locks on files that others lock or write",
+		"clients", len(x.reclaim), "after", x.o.Now().Sub(x.started))
+	x.taken = map[store.Ino]bool{}
 }
 
 // unlistAbsent makes durable that the clients which have not reclaimed yet cannot after the next restart.

@@ -57,7 +57,7 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 		return nil, model.UnknownVolume(name)
 	}
 	if v.Local {
-		return nil, model.Errorf(model.CodeConflict, "volume %s cannot move", name).Because("it is local: only the disk of %s has it", nodeName(snap, v.Primary)).
+		return nil, model.Errorf(model.CodeConflict, "volume %s cannot move", name).Because("it is local: only the disk of %s has it", state.NodeName(snap, v.Primary)).
 			Try("copy its files with appliance volumes cp")
 	}
 	if in.Risk != "" && in.Risk != RiskLoseWrites {
@@ -93,12 +93,12 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 		case v.Primary == to:
 			return s.awaitServed(ctx, name, to)
 		case v.Primary != from:
-			return nil, model.Errorf(model.CodeConflict, "volume %s has moved to %s instead", name, nodeName(snap, v.Primary)).Because("another move was faster, or its master has failed").Try("see why: appliance events")
+			return nil, model.Errorf(model.CodeConflict, "volume %s has moved to %s instead", name, state.NodeName(snap, v.Primary)).Because("another move was faster, or its master has failed").Try("see why: appliance events")
 		case v.Next != to:
-			return nil, model.Errorf(model.CodeConflict, "volume %s did not move", name).Because("%s does not answer, its disk fails, or its copy is not complete any more", nodeName(snap, to)).Try("see which: appliance doctor")
+			return nil, model.Errorf(model.CodeConflict, "volume %s did not move", name).Because("%s does not answer, its disk fails, or its copy is not complete any more", state.NodeName(snap, to)).Try("see which: appliance doctor")
 		}
 		if snap.Wait(ctx, state.Volumes.Name) != nil {
-			return nil, model.Errorf(model.CodeUnavailable, "volume %s has not moved yet", name).Because("%s, which serves it, has not done so in %s", nodeName(snap, v.Primary), moveTime).
+			return nil, model.Errorf(model.CodeUnavailable, "volume %s has not moved yet", name).Because("%s, which serves it, has not done so in %s", state.NodeName(snap, v.Primary), moveTime).
 				Try("see where it is: appliance volumes")
 		}
 	}
@@ -106,7 +106,7 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 
 // awaitServed returns when the master that has got a volume has opened it.
 func (s *Server) awaitServed(ctx context.Context, name, to string) (VolumeMoved, error) {
-	moved, why := VolumeMoved{Volume: name, Node: nodeName(s.Store.Snapshot(), to)}, "it has not reported that in "+moveTime.String()
+	moved, why := VolumeMoved{Volume: name, Node: state.NodeName(s.Store.Snapshot(), to)}, "it has not reported that in "+moveTime.String()
 	for ctx.Err() == nil {
 		all := s.Volumes.Status(ctx)
 		v := state.Volumes.Get(s.Store.Snapshot(), name)
@@ -162,7 +162,7 @@ func (s *Server) moveTarget(ctx context.Context, snap *state.Snapshot, v *model.
 	}
 	var fit []string
 	for _, id := range v.InSync {
-		if id != v.Primary && (name == "" && s.Cluster.Alive(id) || name != "" && nodeName(snap, id) == name) {
+		if id != v.Primary && (name == "" && s.Cluster.Alive(id) || name != "" && state.NodeName(snap, id) == name) {
 			fit = append(fit, id)
 		}
 	}
@@ -173,15 +173,15 @@ func (s *Server) moveTarget(ctx context.Context, snap *state.Snapshot, v *model.
 	case len(fit) > 0 && !s.Volumes.ReachedByUsers(v.Primary, v): // it is no worse there
 		return s.Volumes.FirstWithSpace(ctx, fit), nil
 	case len(fit) > 0: // it would come back at once
-		return "", model.Errorf(model.CodeConflict, "volume %s cannot move to %s", v.Name, nodeName(snap, fit[0])).Because("a node that uses the volume cannot reach that master").
+		return "", model.Errorf(model.CodeConflict, "volume %s cannot move to %s", v.Name, state.NodeName(snap, fit[0])).Because("a node that uses the volume cannot reach that master").
 			Try("repair the link first; see which: appliance net")
 	case name == "":
 		return "", model.Errorf(model.CodeConflict, "volume %s cannot move", v.Name).Because("no other master that answers has a complete copy").Try("see where copies are: appliance volumes")
-	case nodeName(snap, v.Primary) == name:
+	case state.NodeName(snap, v.Primary) == name:
 		return "", model.Errorf(model.CodeConflict, "%s serves volume %s already", name, v.Name).Try("name another master with a copy; see which: appliance volumes")
 	case !slices.ContainsFunc(slices.Collect(state.Nodes.All(snap)), func(n *model.Node) bool { return n.Name == name && n.Role == model.RoleMaster }):
 		return "", model.Errorf(model.CodeNotFound, "no master is called %s", name).Try("list the nodes with: appliance status")
-	case !slices.ContainsFunc(v.Members, func(id string) bool { return nodeName(snap, id) == name }):
+	case !slices.ContainsFunc(v.Members, func(id string) bool { return state.NodeName(snap, id) == name }):
 		return "", model.Errorf(model.CodeConflict, "volume %s cannot move to %s", v.Name, name).Because("that master is not one of those that have its copies").
 			Try("choose one of them: appliance volumes")
 	}

@@ -78,7 +78,7 @@ func (s *Server) awaitFreed(ctx context.Context, name, identity string, index ui
 		out := VolumeRemoved{Removed: name}
 		if row != nil {
 			for _, id := range row.Nodes {
-				out.Waiting = append(out.Waiting, nodeName(snap, id))
+				out.Waiting = append(out.Waiting, state.NodeName(snap, id))
 			}
 		}
 		for e := range state.Events.All(snap) {

@@ -32,7 +32,7 @@ func taskView(snap *state.Snapshot, t *model.Task) TaskView {
 	if t.Unreachable() {
 		t = withoutAnswer(t)
 	}
-	return TaskView{Task: t, NodeName: nodeName(snap, t.Node), Ready: t.Ready(checks), Completed: completed}
+	return TaskView{Task: t, NodeName: state.NodeName(snap, t.Node), Ready: t.Ready(checks), Completed: completed}
 }
 
 // withoutAnswer returns a copy of a task that says that its node does not answer.

@@ -92,7 +92,7 @@ func (s *Server) tokens(r *http.Request, snap *state.Snapshot) (any, error) {
 	}
 	out := []TokenView{}
 	for t := range state.JoinTokens.All(snap) {
-		out = append(out, TokenView{ID: t.ID, Kind: "join", Role: string(t.Role), Created: t.CreatedAt, Expires: t.ExpiresAt, UsedBy: nodeName(snap, t.UsedBy)})
+		out = append(out, TokenView{ID: t.ID, Kind: "join", Role: string(t.Role), Created: t.CreatedAt, Expires: t.ExpiresAt, UsedBy: state.NodeName(snap, t.UsedBy)})
 	}
 	for t := range state.APITokens.All(snap) {
 		out = append(out, TokenView{ID: t.ID, Kind: "api", Name: t.Name, Created: t.CreatedAt, Expires: t.ExpiresAt})

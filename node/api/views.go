@@ -22,8 +22,8 @@ func (s *Server) status(_ *http.Request, snap *state.Snapshot) (any, error) {
 
 func (s *Server) statusOf(snap *state.Snapshot) Status {
 	st := Status{Fresh: s.Cluster.Fresh(), Index: snap.Index(), Now: time.Now().UTC(), Version: s.Version,
-		Leader: nodeName(snap, s.Cluster.Leader()), Node: nodeName(snap, s.Cluster.Self()),
-		VIPNode: nodeName(snap, s.Cluster.VIPHolder()), Warnings: s.Cluster.Warnings(), Level: command.ClusterLevel(snap),
+		Leader: state.NodeName(snap, s.Cluster.Leader()), Node: state.NodeName(snap, s.Cluster.Self()),
+		VIPNode: state.NodeName(snap, s.Cluster.VIPHolder()), Warnings: s.Cluster.Warnings(), Level: command.ClusterLevel(snap),
 		Nodes: s.nodeViews(snap), Apps: s.appViews(snap, false), Volumes: s.volumeViews(snap)}
 	if c, ok := s.Cluster.(Checkups); ok {
 		st.Findings = c.Findings()
@@ -32,13 +32,6 @@ func (s *Server) statusOf(snap *state.Snapshot) Status {
 		st.Cluster, st.ID, st.VIP, st.DefaultEnv = c.Name, c.ID, c.VIP, c.DefaultEnv
 	}
 	return st
-}
-
-func nodeName(snap *state.Snapshot, id string) string {
-	if n := state.Nodes.Get(snap, id); n != nil {
-		return n.Name
-	}
-	return id
 }
 
 func (s *Server) nodes(_ *http.Request, snap *state.Snapshot) (any, error) {
@@ -303,11 +296,11 @@ func (s *Server) withStatus(ctx context.Context, views []VolumeView) []VolumeVie
 func (s *Server) volumeViews(snap *state.Snapshot) []VolumeView {
 	out := []VolumeView{}
 	for v := range state.Volumes.All(snap) {
-		view, n := VolumeView{Volume: v, PrimaryName: nodeName(snap, v.Primary)}, state.Nodes.Get(snap, v.Primary)
+		view, n := VolumeView{Volume: v, PrimaryName: state.NodeName(snap, v.Primary)}, state.Nodes.Get(snap, v.Primary)
 		view.Removed = n == nil || n.Status == model.NodeLeft
 		view.Alive = !view.Removed && n.Status != model.NodeDown && s.Cluster.Alive(n.ID)
 		for _, id := range v.InSync {
-			view.InSyncNames = append(view.InSyncNames, nodeName(snap, id))
+			view.InSyncNames = append(view.InSyncNames, state.NodeName(snap, id))
 		}
 		out = append(out, view)
 	}
@@ -345,7 +338,7 @@ func named(snap *state.Snapshot, w *model.Waiting) *model.Waiting {
 	out := *w
 	out.Refusals = slices.Clone(w.Refusals)
 	for i := range out.Refusals {
-		out.Refusals[i].Node = nodeName(snap, out.Refusals[i].Node)
+		out.Refusals[i].Node = state.NodeName(snap, out.Refusals[i].Node)
 	}
 	slices.SortFunc(out.Refusals, func(x, y model.Refusal) int { return strings.Compare(x.Node, y.Node) })
 	return &out

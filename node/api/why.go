@@ -63,7 +63,7 @@ func (s *Server) explained(r *http.Request, snap *state.Snapshot, a *model.App) 
 func (s *Server) silentNodes(snap *state.Snapshot, a *model.App) (names []string) {
 	for t := range state.Tasks.By(snap, "app", a.ID) {
 		if s.onSilentNode(t) {
-			names = append(names, nodeName(snap, t.Node))
+			names = append(names, state.NodeName(snap, t.Node))
 		}
 	}
 	slices.Sort(names)

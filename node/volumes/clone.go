@@ -17,7 +17,8 @@ import (
 )
 
 // Clone makes the volume to, with what the volume from has at one moment during the call. It has the limit of from, and is
-// of the environment env, if that is not "". This master serves it.
+// of the environment env, if that is not "". This master serves it. It fails with CodeNotFound if from is
+// missing, and with CodeConflict if that is local or the name to is taken.
 func (v *Service) Clone(ctx context.Context, from, to, env string) error {
 	return v.clone(ctx, from, to, false, func(source model.Volume) *model.Volume {
 		source.Env = env
@@ -26,7 +27,8 @@ func (v *Service) Clone(ctx context.Context, from, to, env string) error {
 }
 
 // Replace is Clone to a volume that exists and that no task mounts. That loses its data, and keeps its settings. If it was
-// removed, a snapshot of it brings it back, with the settings of that.
+// removed, a snapshot of it brings it back, with the settings of that. It fails with CodeConflict if to is in use, or
+// is deleted or restored meanwhile.
 func (v *Service) Replace(ctx context.Context, from, to string) error {
 	if state.Volumes.Get(v.Store.Snapshot(), to) == nil && isSnapshot(from, to) {
 		return v.clone(ctx, from, to, false, sameSettings)

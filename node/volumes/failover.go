@@ -49,16 +49,9 @@ func departure(snap *state.Snapshot, vol *model.Volume) error {
 	case now == nil:
 		return fmt.Errorf("volume %s was deleted or restored", vol.Name)
 	case now.Primary != vol.Primary:
-		return fmt.Errorf("volume %s has moved to another master, from %s to %s", vol.Name, nodeName(snap, vol.Primary), nodeName(snap, now.Primary))
+		return fmt.Errorf("volume %s has moved to another master, from %s to %s", vol.Name, state.NodeName(snap, vol.Primary), state.NodeName(snap, now.Primary))
 	}
 	return nil
-}
-
-func nodeName(snap *state.Snapshot, id string) string {
-	if n := state.Nodes.Get(snap, id); n != nil {
-		return n.Name
-	}
-	return id
 }
 
 // awaitDeparture returns the error of departure, or that ctx has ended.
@@ -207,5 +200,5 @@ func (v *Service) interrupted(ctx context.Context, vol *model.Volume, do shell.A
 	if left != "" {
 		fix += ", and maybe the temporary file " + left
 	}
-	return model.Errorf(model.CodeUnavailable, "volume %s could not be %s on %s", vol.Name, verb, nodeName(snap, vol.Primary)).Because("%s", why).Try("%s", fix)
+	return model.Errorf(model.CodeUnavailable, "volume %s could not be %s on %s", vol.Name, verb, state.NodeName(snap, vol.Primary)).Because("%s", why).Try("%s", fix)
 }

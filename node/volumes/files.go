@@ -286,7 +286,7 @@ func (v *Service) awaitDelegates(ctx context.Context, vol *model.Volume) error {
 		}
 		if sleep.For(ctx, redialEvery) != nil {
 			return model.Errorf(model.CodeConflict, "the files of volume %s cannot be used now", vol.Name).
-				Because("%s runs its app, may have changes that it has not sent, and does not answer", nodeName(snap, nodes[i])).
+				Because("%s runs its app, may have changes that it has not sent, and does not answer", state.NodeName(snap, nodes[i])).
 				Try("wait until it is back; or use what the masters have: appliance volumes snapshot %s", vol.Name)
 		}
 	}

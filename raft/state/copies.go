@@ -37,3 +37,11 @@ func HasOtherMaster(snap *Snapshot, node string) bool {
 	}
 	return false
 }
+
+// NodeName returns the name of the node with an id, for messages; the id if it was removed.
+func NodeName(s *Snapshot, id string) string {
+	if n := Nodes.Get(s, id); n != nil {
+		return n.Name
+	}
+	return id
+}
