@@ -69,7 +69,7 @@ var sessionless = map[uint32]bool{proto.OpExchangeID: true, proto.OpCreateSessio
 // nothing or were recorded with the request.
 var inOldSession = map[uint32]bool{proto.OpPutfh: true, proto.OpPutrootfh: true, proto.OpSavefh: true,
 	proto.OpRestorefh: true, proto.OpLookup: true, proto.OpGetfh: true, proto.OpGetattr: true, proto.OpAccess: true,
-	proto.OpCreate: true, proto.OpRemove: true, proto.OpRename: true, proto.OpLink: true, proto.OpSetattr: true,
+	proto.OpCreate: true, proto.OpOpen: true, proto.OpRemove: true, proto.OpRename: true, proto.OpLink: true, proto.OpSetattr: true,
 	proto.OpWrite: true, proto.OpSetxattr: true, proto.OpRemovexattr: true, proto.OpAllocate: true, proto.OpDeallocate: true}
 
 // changing operations are not executed if their result might not fit into the reply.

@@ -68,6 +68,9 @@ func opOpen(c *compound) proto.Status {
 	if st != proto.OK {
 		return st
 	}
+	if c.oldSession {
+		return c.openAgain(a)
+	}
 	if st := c.mayClaim(a); st != proto.OK {
 		return st
 	}
@@ -104,6 +107,26 @@ func opOpen(c *compound) proto.Status {
 	if st := c.truncateOnOpen(file, a, created); st != proto.OK {
 		return st
 	}
+	return c.opened(a, file.Ino, sid, before)
+}
+
+// openAgain answers the retry of an OPEN that has created or truncated a file in a session that has ended. The stateid is as
+// invalid as that of the lost reply, and the client reclaims the open like all its others. If the file is gone, the client
+// asks again in a new session: it could only get errors otherwise.
+func (c *compound) openAgain(a openArgs) proto.Status {
+	ino, _ := c.x.vol.Done(c.currentOrigin())
+	file, err := c.x.vol.Attr(ino)
+	if errors.Is(err, syscall.ESTALE) {
+		return proto.ErrDelay
+	}
+	if c.waitFor(file.Settled); err != nil {
+		return c.fail(err)
+	}
+	return c.opened(a, ino, c.x.stateid(0, 1), 0)
+}
+
+// opened encodes the result of an OPEN, and makes its file the current one. before is the change attribute of the directory.
+func (c *compound) opened(a openArgs, ino store.Ino, sid proto.Stateid, before uint64) proto.Status {
 	sid.Encode(c.e)
 	c.changeInfo(before, max(before, c.wait))
 	c.e.U32(proto.ResultLocktypePosix | proto.ResultPreserveUnlink)
@@ -112,7 +135,7 @@ func opOpen(c *compound) proto.Status {
 	}
 	a.set.Mask.Encode(c.e)
 	c.noDelegation(a.want)
-	c.cur, c.sid = file.Ino, sid
+	c.cur, c.sid = ino, sid
 	return proto.OK
 }
 
@@ -222,7 +245,7 @@ func (c *compound) truncateOnOpen(f store.Attr, a openArgs, created bool) proto.
 		return proto.OK
 	}
 	defer c.changedData(f.Ino)
-	lsn, err := c.x.vol.SetAttr(f.Ino, c.withoutSetuid(f, proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}), store.Origin{})
+	lsn, err := c.x.vol.SetAttr(f.Ino, c.withoutSetuid(f, proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}), c.currentOrigin())
 	c.waitFor(lsn)
 	return c.fail(err)
 }

@@ -138,6 +138,78 @@ func TestRetryInARemovedDirectory(t *testing.T) {
 	}
 }
 
+// An open has created or truncated a file, and another host uses that before the open is repeated.
+func TestRetryOfAnOpen(t *testing.T) {
+	truncate := proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}
+	opens := map[string]struct {
+		exists, excl bool
+		set          proto.SetAttr
+	}{"create": {}, "create or truncate": {set: truncate}, "truncate": {exists: true, set: truncate}, "exclusive": {excl: true}}
+	for name, open := range opens {
+		for _, end := range []string{"restart", "lease"} {
+			for _, now := range []string{"f", "renamed"} {
+				t.Run(name+"/"+end+"/"+now, func(t *testing.T) {
+					synctest.Test(t, func(t *testing.T) {
+						r := newTimelessRig(t)
+						a, b := r.host("a"), r.host("b")
+						r.lock(r.file(a.Client, "locked"), nil)
+						if open.exists {
+							old := r.file(b.Client, "f")
+							must(t, errors.Join(old.Write(never, 0, []byte("old")), old.Close(never)))
+						}
+						var f *nfsclient.File
+						opened := a.unanswered(func() (err error) {
+							f, _, err = a.Create(never, nil, "f", open.set, open.excl, [8]byte{1})
+							return err
+						})
+						other := r.file(b.Client, "f")
+						must(t, errors.Join(other.Write(never, 0, []byte("b")), other.Commit(never), b.Rename(never, nil, "f", nil, now)))
+						written, err := b.Lookup(never, nil, now)
+						must(t, err)
+						_, err = b.Setattr(never, written.FH, nil, proto.SetAttr{Mask: proto.Bits(proto.AttrAtimeSet)})
+						must(t, err)
+						if end == "restart" {
+							r.crash()
+						} else {
+							time.Sleep(originMemory / 4)
+							r.lock(r.file(b.Client, "locked"), nil)
+						}
+						a.heal()
+						must(t, <-opened)
+						must(t, errors.Join(f.Append(never, []byte("a")), f.Close(never)))
+						r.content(other, "ba")
+						if _, err := b.Lookup(never, nil, "f"); now != "f" && err != proto.ErrNoEnt {
+							t.Errorf("the file was created twice: %v", err)
+						}
+					})
+				})
+			}
+		}
+	}
+}
+
+// The file is gone with the session of its creator, who gets a new one instead of I/O errors.
+func TestRetryOfAnOpenWhoseFileIsGone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		a, b := r.host("a"), r.host("b")
+		r.lock(r.file(a.Client, "locked"), nil)
+		r.file(b.Client, "locked")
+		var f *nfsclient.File
+		opened := a.unanswered(func() (err error) {
+			f, _, err = a.Create(never, nil, "f", proto.SetAttr{}, true, [8]byte{1})
+			return err
+		})
+		time.Sleep(originMemory / 4)
+		r.lock(r.file(b.Client, "locked"), nil)
+		must(t, b.Remove(never, nil, "f"))
+		a.heal()
+		must(t, <-opened)
+		must(t, errors.Join(f.Append(never, []byte("a")), f.Close(never)))
+		r.content(r.file(b.Client, "f"), "a")
+	})
+}
+
 // A host loses its session while its request runs. The retry must neither run beside that, nor succeed before it is durable.
 func TestRetryOfARunningRequestOfAnExpiredClient(t *testing.T) {
 	for range 10 { // either may be first
