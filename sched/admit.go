@@ -12,8 +12,8 @@ import (
 
 // Admit checks a spec against the cluster: its environment exists, and at least one
 // agent there could run an instance if it were ready and idle. With UNIQUE or
-// MAX_PER there must be room for all instances. What is free at the moment does not
-// matter: tasks wait for it.
+// MAX_PER there must be room for all instances, and each must fit the node of its local
+// volumes. What is free at the moment does not matter: tasks wait for it.
 func Admit(s *state.Snapshot, spec *model.AppSpec) error {
 	env, err := Permit(s, spec)
 	if err != nil {
@@ -29,7 +29,7 @@ func Admit(s *state.Snapshot, spec *model.AppSpec) error {
 		return err
 	}
 	pending := hypothetical(spec, env)
-	if e := Explain(pending, emptyAgents(s), time.Time{}); e != nil {
+	if e := cmp.Or(Explain(pending, emptyAgents(s), time.Time{}), explainPinned(s, pending[0])); e != nil {
 		return model.Errorf(model.CodeUnplaceable, "no node can ever run all of %s", spec.ID).Because("%s", e.Cause).Try("%s", e.Fix)
 	}
 	return nil
@@ -102,6 +102,34 @@ func admitLocal(s *state.Snapshot, spec *model.AppSpec) error {
 		is := map[bool]string{true: "is on the disk of one node", false: "masters serve it"}[v.Local]
 		return model.Errorf(model.CodeConflict, "volume %s exists already, and %s", v.Name, is).Because("local: true counts when a volume is created").
 			Try("write local: %v, use another name, or delete the volume with its data first: appliance volumes rm %s", v.Local, v.Name)
+	}
+	return nil
+}
+
+// explainPinned explains why an instance could never run on the agents that have its local volumes, nil if all could. The
+// old instance would be stopped for it. One whose volume is on no agent has stopped already.
+func explainPinned(s *state.Snapshot, p Pending) *Explanation {
+	if len(p.Spec.Volumes) == 0 {
+		return nil
+	}
+	agents := map[string]Offer{}
+	for _, o := range emptyAgents(s) {
+		agents[o.Node.ID] = o
+	}
+	for number := range p.Spec.Instances {
+		p.Task.Instance, p.Pins = number, nil
+		var offers []Offer
+		for _, c := range p.Task.Claims(p.Spec, p.Spec.Instances) {
+			if v := state.Volumes.Get(s, c.Volume); v != nil && v.Local && agents[v.Primary].Node != nil {
+				p.Pins, offers = append(p.Pins, v), append(offers, agents[v.Primary])
+			}
+		}
+		if len(offers) == 0 {
+			continue
+		}
+		if e := Explain([]Pending{p}, offers, time.Time{}); e != nil {
+			return e
+		}
 	}
 	return nil
 }

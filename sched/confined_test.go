@@ -79,6 +79,38 @@ func TestVolumesThatExistAlready(t *testing.T) {
 	}
 }
 
+// The old instance would be stopped for one that never starts.
+func TestReleaseMustFitTheNodesOfItsLocalVolumes(t *testing.T) {
+	c := commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Level: command.Speaks}, Environments: []model.Environment{{Name: "test"}}})
+	for name, memory := range map[string]float64{"small": 100, "large": 1000} {
+		c.Must(&command.RegisterNode{Node: model.Node{ID: name, Name: name, Role: model.RoleAgent, Level: command.Speaks, Capacity: model.Resources{Memory: memory}}})
+	}
+	for name, node := range map[string]string{"db-0": "large", "db-1": "small", "log-1": "large"} {
+		c.Must(&command.PutVolume{Volume: model.Volume{Name: name, Primary: node, Local: true}})
+	}
+	for want, change := range map[string]func(*model.AppSpec){
+		"volume db-1 is on the disk of small, but hostname": func(s *model.AppSpec) {
+			s.Constraints = []model.Constraint{{Attribute: "hostname", Operator: "IS", Value: "large"}}
+		},
+		"the most free is 100 on small": func(s *model.AppSpec) { s.Resources.Memory = 500 },
+		"but volume log-1 is on the disk of large": func(s *model.AppSpec) {
+			s.Volumes = append(s.Volumes, model.VolumeMount{Name: "log-{instance}", Path: "/log", Local: true})
+		},
+	} {
+		spec := &model.AppSpec{ID: "/test/db", Image: "a", Instances: 1, Volumes: []model.VolumeMount{
+			{Name: "db-{instance}", Path: "/data", Local: true}, {Name: "new", Path: "/new", Shared: true}}}
+		change(spec)
+		if err := Admit(c.Store.Snapshot(), spec); err != nil {
+			t.Errorf("one instance: %v", err)
+		}
+		spec.Instances = 2
+		if err := Admit(c.Store.Snapshot(), spec); model.CodeOf(err) != model.CodeUnplaceable || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v, not: %s", err, want)
+		}
+	}
+}
+
 // An app that only reads a local volume may be placed first, as after a restore.
 func TestReaderDoesNotCreateALocalVolume(t *testing.T) {
 	c := commandtest.New()

@@ -69,6 +69,9 @@ func Explain(pending []Pending, offers []Offer, now time.Time) *Explanation {
 
 // advise gives the cause and a fix for the nodes that need the smallest change.
 func (m *matcher) advise(all []model.Refusal) (cause, fix string) {
+	if cause, fix = m.adviseLocal(); cause != "" {
+		return cause, fix
+	}
 	if len(all) == 0 {
 		return "the cluster has no agents", "on another machine: appliance join MASTER --token TOKEN; to create the token: appliance token create --role agent"
 	}
@@ -102,12 +105,6 @@ func (m *matcher) advise(all []model.Refusal) (cause, fix string) {
 		if m.Foreign {
 			return nearest.Detail, "use a volume of another name; an operator can make a copy: appliance volumes clone VOLUME NAME --env " + m.Env.Name
 		}
-		if m.Idle != "" {
-			return nearest.Detail, "let it run apps again; on " + m.Idle + ": appliance set --role master,agent"
-		}
-		if len(m.Pins) > 0 && len(m.Volumes) == 0 && m.Held == "" {
-			return m.adviseLocal()
-		}
 		if m.Held != "" {
 			return nearest.Detail, "wait for that one; to see its state: appliance ps"
 		}
@@ -121,11 +118,17 @@ func (m *matcher) advise(all []model.Refusal) (cause, fix string) {
 	return m.adviseAmount(nearest.Code, count)
 }
 
-// adviseLocal is advise for a task that cannot run on the node of its local volumes. It gives up only one whose node is away.
+// adviseLocal is advise for a task that cannot run on the node of its local volumes; "" if that is not the cause. It gives up
+// only one whose node is away.
 func (m *matcher) adviseLocal() (cause, fix string) {
+	if len(m.Pins) == 0 || m.Foreign || m.Env == nil {
+		return "", ""
+	}
 	for _, v := range m.Pins {
 		empty := "begin with an empty volume: appliance volumes rm " + v.Name
 		switch o := m.offer(v.Primary); {
+		case o == nil && m.Idle != "":
+			return m.whereIs(v), "let it run apps again; on " + m.Idle + ": appliance set --role master,agent"
 		case o == nil || o.Node.Status == model.NodeLeft:
 			return m.whereIs(v), empty
 		case o.Node.Status != model.NodeReady:
@@ -134,12 +137,14 @@ func (m *matcher) adviseLocal() (cause, fix string) {
 			return m.whereIs(v), "end the drain: appliance drain " + o.Node.Name + " --off"
 		}
 	}
-	own := m.refuse(m.offer(m.Pins[0].Primary))
-	cause = m.whereIs(m.Pins[0]) + ", but " + own.Detail
-	if own.Code == model.RefusedVolume {
-		return cause, "mount only local volumes of one node; appliance volumes cp copies their files"
+	own, but := m.offer(m.Pins[0].Primary), m.whereIs(m.Pins[0])+", but "
+	if other := m.elsewhere(own.Node); other != nil {
+		return but + m.whereIs(other), "mount only local volumes of one node; appliance volumes cp copies their files"
 	}
-	return cause, "let the app run there: change its constraints, or the attributes of the node"
+	if r := m.refuse(own); r.Code == model.RefusedEnvironment || r.Code == model.RefusedConstraint {
+		return but + r.Detail, "let the app run there: change its constraints, or the attributes of the node"
+	}
+	return "", ""
 }
 
 func (m *matcher) adviseEnvironment(r model.Refusal) (cause, fix string) {

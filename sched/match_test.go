@@ -309,6 +309,14 @@ func TestAdviceForLocalVolumes(t *testing.T) {
 		if e := Explain(tasks, []Offer{agent("a", 9), drained, down}, now); e == nil || e.Fix != want {
 			t.Errorf("%s: %+v", node, e)
 		}
+		excluded := queue(model.AppSpec{Constraints: []model.Constraint{{Attribute: "hostname", Operator: "IS", Value: node}}}, 1)
+		excluded[0].Pins = tasks[0].Pins
+		if e := Explain(excluded, []Offer{agent("a", 9), drained, down}, now); e == nil || e.Fix != want {
+			t.Errorf("%s, if a constraint excludes the others: %+v", node, e)
+		}
+		if e := Explain(tasks, []Offer{drained, down}, now); e == nil || e.Fix != want {
+			t.Errorf("%s, if no node is ready: %+v", node, e)
+		}
 		tasks[0].Pins = slices.Insert(tasks[0].Pins, 0, &model.Volume{Name: "intact", Primary: "a", Local: true})
 		if e := Explain(tasks, []Offer{agent("a", 9), drained, down}, now); e == nil || e.Fix != want {
 			t.Errorf("%s, beside a volume that is there: %+v", node, e)

@@ -21,7 +21,7 @@ func (f Finding) Explained(s sched.ProbeResult) Finding {
 		f.Fix = "on that machine, start it: systemctl start appliance; see why it ended: journalctl -u appliance"
 	case sched.HostUnreachable:
 		f.What = "the machine of " + name + " does not respond at all"
-		f.Why = "it has no power or no network; its apps move to other nodes within seconds"
+		f.Why = "it has no power or no network; its apps move to other nodes within seconds, unless they have a local volume there"
 	}
 	return f
 }

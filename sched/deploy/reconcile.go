@@ -36,10 +36,11 @@ func (s *survey) reconcile(p *Plan) {
 	}
 	stops := map[string][]*model.Task{}
 	stop := func(t *model.Task, why string) { stops[why] = append(stops[why], t) }
-	if waiting > 0 {
+	stuck := s.awaitingWriter()
+	if waiting+stuck > 0 {
 		room = 0
 	}
-	s.retire(missing, room, s.keepsPrevious(missing-created), &spare, stop)
+	s.retire(missing+stuck, room, s.keepsPrevious(missing-created), &spare, stop)
 	s.shrink(&spare, stop)
 	for _, why := range []string{whyReplaced, whyDrained, whyScaled} {
 		s.stop(p, stops[why], why)

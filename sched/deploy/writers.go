@@ -59,17 +59,23 @@ func (s *survey) missingNumbers(missing int) (numbers []int, waiting int) {
 	return numbers, waiting
 }
 
-// mustFreeVolume reports whether a healthy task has to stop, because the new
-// instances can only continue with its volume. This is done for one task at a time.
-// numbers and waiting are those of missingNumbers.
-func (s *survey) mustFreeVolume(numbers []int, waiting int) bool {
-	stuck := 0 // created while the node of their volume's writer was unreachable; it is back
+// awaitingWriter returns how many tasks were created while the node of their volume's writer was
+// unreachable, and wait because that is back.
+func (s *survey) awaitingWriter() (n int) {
 	for _, t := range s.target {
 		if t.Node == "" && slices.ContainsFunc(t.Claims(s.spec, s.App.Instances), s.claimedByOther) {
-			stuck++
+			n++
 		}
 	}
-	return waiting+stuck > 0 && len(numbers) == 0 && s.stopping == 0 && s.ready == len(s.target)-stuck
+	return n
+}
+
+// mustFreeVolume reports whether a healthy task has to stop, because the new
+// instances can only continue with its volume. This is done for one task at a time, and
+// only while all others are ready. numbers and waiting are those of missingNumbers.
+func (s *survey) mustFreeVolume(numbers []int, waiting int) bool {
+	stuck := s.awaitingWriter()
+	return waiting+stuck > 0 && len(numbers) == 0 && s.stopping == 0 && s.serving == len(s.target)-stuck+len(s.outdated)
 }
 
 // duplicates returns tasks without a node whose instance number is in use: they were

@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -97,6 +98,53 @@ func TestInstancesKeepTheirNumbers(t *testing.T) {
 	want("scaling up", 0, 1, 2)
 }
 
+// The instances may be a database that needs a majority of them.
+func TestReadyInstancesWaitForOneThatIsNot(t *testing.T) {
+	for name, fault := range map[string]func(*world, *model.Task){
+		"unhealthy": func(w *world, t *model.Task) { w.observe(t, unhealthy) },
+		"failed":    func(w *world, t *model.Task) { w.observe(t, failed) },
+		"restarting": func(w *world, t *model.Task) {
+			w.observe(t, failed)
+			w.now = w.now.Add(time.Minute)
+			w.settle()
+		},
+		"unreachable": func(w *world, t *model.Task) {
+			w.silent = t.Node
+			w.apply(&command.SetNodeStatus{Node: t.Node, Status: model.NodeDown, At: w.now})
+			w.step() // its replacement has no node yet
+		},
+	} {
+		for number := range 3 {
+			t.Run(fmt.Sprint(name, number), func(t *testing.T) {
+				w, spec := newWorld(t, 3), checked(database("data-{instance}"))
+				w.deploy(spec, 3)
+				w.converge(all)
+				fault(w, highestFirst(w.count().target)[number])
+				id := w.deploy(spec, 3)
+				for range 100 {
+					w.settle()
+					if s := w.count(); s.serving < 2 {
+						t.Fatalf("%d are ready", s.serving)
+					}
+					w.place()
+					w.agents(all)
+					w.now = w.now.Add(time.Second)
+				}
+				if d := w.deployment(id); d.State != model.DeploymentSucceeded {
+					t.Errorf("%s: %s", d.State, d.Why)
+				}
+			})
+		}
+	}
+}
+
+func checked(spec model.AppSpec) model.AppSpec {
+	spec.Checks = []model.Check{{}}
+	return spec
+}
+
+func unhealthy(st *model.TaskStatus) { st.Healthy = new(false) }
+
 // A release that shares a volume replaces one that was its only writer, and the other way round.
 func TestVolumeBecomesShared(t *testing.T) {
 	w := newWorld(t, 2)
@@ -128,20 +176,25 @@ func TestZerosReplaceAllAtOnce(t *testing.T) {
 // The new task was created while the old one was unreachable. The old one is back,
 // and must stop to free the volume.
 func TestWriterThatComesBackIsReplaced(t *testing.T) {
-	w := newWorld(t, 1)
-	w.deploy(database("data"), 1)
-	w.converge(all)
-	w.apply(&command.SetNodeStatus{Node: "n0", Status: model.NodeDown, At: w.now})
-	id := w.deploy(database("data"), 1)
-	w.settle()
-	if n := len(w.count().target); n != 1 {
-		t.Fatalf("%d of the new release", n)
-	}
-	w.apply(&command.SetNodeStatus{Node: "n0", Status: model.NodeReady, At: w.now})
-	w.recover()
-	w.converge(all)
-	if d := w.deployment(id); d.State != model.DeploymentSucceeded {
-		t.Errorf("%s: %s", d.State, d.Why)
+	for _, healthy := range []bool{true, false} {
+		w, spec := newWorld(t, 1), checked(database("data"))
+		w.deploy(spec, 1)
+		w.converge(all)
+		w.apply(&command.SetNodeStatus{Node: "n0", Status: model.NodeDown, At: w.now})
+		id := w.deploy(spec, 1)
+		w.settle()
+		if n := len(w.count().target); n != 1 {
+			t.Fatalf("%d of the new release", n)
+		}
+		w.apply(&command.SetNodeStatus{Node: "n0", Status: model.NodeReady, At: w.now})
+		w.recover()
+		if !healthy {
+			w.observe(w.count().outdated[0], unhealthy)
+		}
+		w.converge(all)
+		if d := w.deployment(id); d.State != model.DeploymentSucceeded {
+			t.Errorf("healthy %v: %s: %s", healthy, d.State, d.Why)
+		}
 	}
 }
 
