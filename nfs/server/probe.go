@@ -20,14 +20,19 @@ const (
 
 // Probe makes a durable write to the disk, if this node has used it for volumes, and returns when that has ended. So Err knows
 // of a disk that hangs, wherever requests wait for it. Their own time would not tell: a good disk may need long to truncate
-// a large file. Only one call may run at a time.
+// a large file. It also does until a fault that Free has found is over.
 func (s *Server) Probe() {
 	s.mu.Lock()
 	unused := len(s.places) == 0
 	s.mu.Unlock()
-	if unused {
-		return
+	if !unused || s.unfit() != nil {
+		s.probe()
 	}
+}
+
+func (s *Server) probe() {
+	s.oneProbe.Lock()
+	defer s.oneProbe.Unlock()
 	now := time.Now()
 	s.probing.Store(&now)
 	defer s.probing.Store(nil)
@@ -42,8 +47,12 @@ func (s *Server) Probe() {
 	s.probed.Store(&err)
 }
 
-// Free returns how many bytes a new volume could use. It fails if the disk could not serve one, and may wait for the disk.
+// Free returns how many bytes a new volume could use. It fails if the disk could not serve one. It waits for a durable
+// write, so a slow disk is late, unless that is known to hang.
 func (s *Server) Free() (uint64, error) {
+	if hung(s.probeTakes()) == nil {
+		s.probe()
+	}
 	if err := s.unfit(); err != nil {
 		return 0, err
 	}

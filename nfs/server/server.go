@@ -100,6 +100,7 @@ type Server struct {
 	closed atomic.Bool // no volume or copy is opened any more
 
 	positions singleflight.Group        // by volume
+	oneProbe  sync.Mutex                // held during the write of a probe
 	probing   atomic.Pointer[time.Time] // since when the disk has not answered Probe; nil: it has
 	probed    atomic.Pointer[error]     // the last result of Probe
 }

@@ -60,6 +60,18 @@ func TestNewVolumeGoesToAMasterWithSpace(t *testing.T) {
 	}
 }
 
+// Neither master has a volume, so nothing has told of the disk. One that is only slow is as late.
+func TestNewVolumeAvoidsADiskThatDoesNotAnswer(t *testing.T) {
+	t.Parallel()
+	all := masters(t, commandtest.New(), "mm1", "mm2")
+	first := func() string { return all["mm2"].FirstWithSpace(t.Context(), []string{"id-mm1", "id-mm2"}) }
+	_, end := hangAt(t, filepath.Join(all["mm1"].dir, ".probe"))
+	defer end()
+	eventually(t, "it goes to the other master", func() bool { return first() == "id-mm2" })
+	end()
+	eventually(t, "the disk counts as good again", func() bool { return all["mm1"].DiskFault() == "" && first() == "id-mm1" })
+}
+
 // Master a serves a volume, and d has no copy.
 func TestWhenASpareMasterGetsACopy(t *testing.T) {
 	for name, c := range map[string]struct {
