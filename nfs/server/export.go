@@ -35,6 +35,8 @@ type export struct {
 	bootTag uint32
 	verf    [8]byte // write verifier: new at every start
 	started time.Time
+	// replaced is the previous primary, if this node has taken over without its help.
+	replaced string
 	// firstNew is the first inode that is younger than the start.
 	firstNew store.Ino
 
@@ -65,8 +67,8 @@ type export struct {
 	stop context.CancelFunc
 }
 
-func newExport(name string, v *store.Volume, f volumeFile, o Options, primary *copies.Primary) *export {
-	x := &export{name: name, vo: f.Options, o: o, vol: v, primary: primary, log: o.Log.With("volume", name), started: o.Now(),
+func newExport(name string, v *store.Volume, f volumeFile, o Options, primary *copies.Primary, replaced string) *export {
+	x := &export{name: name, vo: f.Options, o: o, vol: v, primary: primary, replaced: replaced, log: o.Log.With("volume", name), started: o.Now(),
 		leases: newDirLeases(), clients: map[uint64]*client{}, owners: map[string]*client{}, sessions: map[proto.SessionID]*session{},
 		files: map[store.Ino]*fileState{}, reclaim: map[string]bool{}, conns: map[*conn]bool{}, oldSess: map[proto.SessionID]time.Time{}}
 	copy(x.id[:], f.ID)
@@ -118,7 +120,6 @@ func (x *export) sweep(ctx context.Context) {
 		x.mu.Lock()
 		now := x.o.Now()
 		x.maybeEndGrace()
-		x.relaxGrace()
 		for _, c := range x.clients {
 			if x.abandoned(c) {
 				x.expire(c)

@@ -12,7 +12,8 @@ import (
 // After a start, clients get their opens and locks back before others can have them (RFC 8881 section 8.4.2; DESIGN.md, The
 // grace period). The methods are called with export.mu held, except inGrace and inStrictGrace.
 
-// strictTime is how long all wait for clients on nodes that do not answer.
+// strictTime is how long all wait for clients on nodes that do not answer. For a primary that had to be replaced they
+// have waited already.
 const strictTime = 3 * time.Second
 
 // grace reports whether clients may still reclaim.
@@ -66,11 +67,12 @@ func (x *export) take(ino store.Ino) {
 // the files that nobody has taken. That is known only in memory, so they cannot after the next restart.
 func (x *export) relaxGrace() {
 	delegated := x.awaited.Load() || x.delegation.Load() != nil // that client may have changes to any file
-	if !x.strictGrace() || delegated || x.o.Alive == nil || x.o.Now().Sub(x.started) < strictTime {
+	if !x.strictGrace() || delegated || x.o.Alive == nil {
 		return
 	}
+	early := x.o.Now().Sub(x.started) < strictTime
 	for owner := range x.reclaim {
-		if x.o.Alive(ownerNode(owner)) {
+		if node := ownerNode(owner); early && node != x.replaced || x.o.Alive(node) {
 			return
 		}
 	}

@@ -645,6 +645,46 @@ func TestSilentNodeLosesOnlyWhatOthersTake(t *testing.T) {
 	})
 }
 
+// Only a primary that was replaced is known to be silent for long. Gossip may be wrong about others for a moment.
+func TestWhomTheNextPrimaryWaitsFor(t *testing.T) {
+	const leaseOfPrimary = 1600 * time.Millisecond
+	for name, tt := range map[string]struct {
+		absent         string
+		handed, alive  bool
+		least, longest time.Duration
+	}{
+		"a lost primary":             {"primary", false, false, 0, leaseOfPrimary},
+		"one that has handed over":   {"primary", true, false, strictTime, strictTime + time.Second},
+		"one whose node still works": {"primary", false, true, DefaultGrace, DefaultGrace + 2*time.Second},
+		"another node":               {"agent", false, false, strictTime, strictTime + time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r, _, _ := newRigWithACopy(t)
+				r.o.Alive = func(node string) bool { return tt.alive || node != tt.absent }
+				absent, other := r.host(tt.absent+"/v"), r.host("other/v")
+				own, f := r.file(absent.Client, "own"), r.file(other.Client, "f")
+				r.lock(own, nil)
+				absent.cut()
+				must(t, r.s.Close())
+				r.mu.Lock()
+				r.s = r.spare
+				r.mu.Unlock()
+				began := time.Now()
+				must(t, r.spare.Lead("v", Term{Epoch: 1, Handed: tt.handed}))
+				r.lock(f, nil)
+				if took := time.Since(began); took < tt.least || took > tt.longest {
+					t.Errorf("the other host waited for %s", took)
+				}
+				absent.heal()
+				if err := own.Write(holder, 0, []byte("x")); err != nil && !tt.alive {
+					t.Error("a lock that nobody wanted is lost:", err)
+				}
+			})
+		})
+	}
+}
+
 // What others have taken is not in the log.
 func TestSilentNodeReclaimsNothingAfterTheNextCrash(t *testing.T) {
 	withSilentNode(t, func(r *rig, silent, other *host) func() {

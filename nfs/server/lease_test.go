@@ -35,7 +35,7 @@ func withoutMajority(t *testing.T) (r *rig, a, b *host, begin, end func()) {
 
 // newRigWithACopy returns a server that holds its replies from cut to heal: its copy is silent then, and goes on counting.
 func newRigWithACopy(t *testing.T) (r *rig, cut, heal func()) {
-	other, err := Open(t.TempDir(), Options{Reserve: 1 << 20, Copies: func(string) copies.Config { return copies.Config{} }})
+	other, err := Open(t.TempDir(), Options{Reserve: 1 << 20, Alive: func(node string) bool { return r.o.Alive(node) }, Copies: func(string) copies.Config { return copies.Config{} }})
 	must(t, err)
 	t.Cleanup(func() { other.Close() })
 	network := &host{up: make(chan struct{})}
@@ -49,7 +49,7 @@ func newRigWithACopy(t *testing.T) (r *rig, cut, heal func()) {
 		},
 		Record: func(context.Context, []string) error { return nil },
 	}
-	r = &rig{t: t}
+	r = &rig{t: t, spare: other}
 	r.s, err = Open(t.TempDir(), Options{Log: slog.New(slog.NewTextHandler(t.Output(), nil)), Lease: 10 * time.Second,
 		Reserve: 1 << 20, Copies: func(string) copies.Config { return c }})
 	must(t, err)

@@ -269,6 +269,7 @@ func opSequence(c *compound) proto.Status {
 		return proto.OK
 	}
 	c.lease = x.hold(s.c)
+	x.relaxGrace()
 	switch {
 	case slotNo >= uint32(len(s.slots)):
 		return proto.ErrBadSlot

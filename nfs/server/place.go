@@ -167,12 +167,16 @@ func (s *Server) open(name string, p *place, t Term) (*export, error) {
 		return nil, errors.Join(err, v.CloseWithin(0))
 	}
 	if s.o.Copies == nil {
-		return newExport(name, v, f, s.o, nil), nil
+		return newExport(name, v, f, s.o, nil, ""), nil
 	}
 	const restarts = 1 << 16 // each one of a term has an epoch of its own
 	var after time.Time
+	var replaced string
 	if t.Epoch > 0 && !t.Handed {
 		after = p.copy.LeaseEnd().Add(dirLeaseTime) // its last answer may give a lease
+		s.mu.Lock()
+		replaced = p.peer
+		s.mu.Unlock()
 	}
 	primary, err := copies.Lead(s.o.Copies(name), v, raw, t.Epoch*restarts, t.InSync, after)
 	if err != nil {
@@ -180,7 +184,7 @@ func (s *Server) open(name string, p *place, t Term) (*export, error) {
 	}
 	primary.Want(t.Wanted)
 	v.SetMaxBytes(t.MaxBytes)
-	return newExport(name, v, f, s.o, primary), nil
+	return newExport(name, v, f, s.o, primary, replaced), nil
 }
 
 // Yield stops serving a volume. Before that, its copies get everything that was written, unless another

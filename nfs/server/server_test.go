@@ -51,6 +51,7 @@ type rig struct {
 	clock *clock
 	mu    sync.Mutex
 	s     *Server
+	spare *Server // has a copy, see newRigWithACopy
 	o     Options // Authorize, Users, Blocks and Reserve apply from the next start
 }
 
