@@ -299,7 +299,11 @@ func (a *app) volumesCmd() *cobra.Command {
 			if v.Local {
 				copies = "none: on its disk"
 			}
-			p.Row(v.Name, v.PrimaryName, copies, used, limit, ui.Or(v.Env), v.State())
+			server := v.PrimaryName
+			if server == v.Primary { // the node was removed
+				server = "-"
+			}
+			p.Row(v.Name, server, copies, used, limit, ui.Or(v.Env), v.State())
 		}
 	})
 	cmd.Aliases = []string{"volume"}

@@ -149,7 +149,7 @@ func (v *Service) atPrimary(ctx context.Context, vol *model.Volume, do shell.Act
 	}
 	n := state.Nodes.Get(v.Store.Snapshot(), vol.Primary)
 	if n == nil {
-		return model.Errorf(model.CodeConflict, "the node with volume %s was removed", vol.Name)
+		return model.Errorf(model.CodeConflict, "the node with volume %s was removed", vol.Name).Try("see what is left: appliance doctor")
 	}
 	served, stop := v.whileReachable(ctx, vol, 1, func() bool { return false }) // the connection says if this master is cut off
 	defer stop()

@@ -179,7 +179,8 @@ func (c *ResizeVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	case err != nil:
 		return nil, err
 	case old.Local && old.MaxBytes == 0:
-		return nil, model.Errorf(model.CodeConflict, "volume %s cannot have a limit", c.Name).Because("it is a directory on the disk of one node")
+		return nil, model.Errorf(model.CodeConflict, "volume %s cannot have a limit", c.Name).Because("it is a directory on the disk of one node").
+			Try("write a size and another name in the app file; appliance volumes cp copies the files")
 	case old.Local:
 		return nil, model.Errorf(model.CodeConflict, "volume %s cannot be resized here", c.Name).Because("it is on the disk of one node").
 			Try("write its size in the app file, and deploy that")
