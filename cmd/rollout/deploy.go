@@ -18,17 +18,10 @@ import (
 // Show displays the progress of a service, nil if it does not change. Several goroutines call it.
 type Show func(s *compose.Service, p *api.Progress)
 
-// Prepare does what has to be done before Deploy: it checks all services, stores their secrets and
-// makes the directories that they mount. Whatever is impossible fails before anything changes.
+// Prepare does what has to be done before Deploy: it checks all services, creates the directories
+// that they mount and stores their secrets. Whatever is impossible fails before anything changes.
 func (p *Project) Prepare(ctx context.Context) error {
 	if err := p.Plan(ctx, nil); err != nil {
-		return err
-	}
-	changed, err := p.storeSecrets(ctx)
-	if err == nil && changed {
-		err = p.Plan(ctx, nil)
-	}
-	if err != nil {
 		return err
 	}
 	for _, s := range p.Services {
@@ -36,7 +29,11 @@ func (p *Project) Prepare(ctx context.Context) error {
 			return err
 		}
 	}
-	return nil
+	changed, err := p.storeSecrets(ctx) // last, since it cannot be undone
+	if err == nil && changed {
+		err = p.Plan(ctx, nil)
+	}
+	return err
 }
 
 // storeSecrets stores the values of the project's secrets and reports whether one is new.

@@ -241,15 +241,24 @@ func (p *Project) Plan(ctx context.Context, digests map[string]string) error {
 }
 
 // plan returns what the deployment of a service would change. Secrets that the cluster does not
-// have yet are left out.
+// have yet are left out, but only after it has refused the whole spec for a missing secret: it
+// validates a spec before it looks those up.
 func (p *Project) plan(ctx context.Context, s *compose.Service, digest string) (*api.Planned, error) {
-	with := *s
-	if s.Spec.Container != nil {
-		options := *s.Spec.Container
-		options.Files = slices.DeleteFunc(slices.Clone(options.Files), func(f model.ContainerFile) bool { return p.owns(f.Secret) && p.Versions[f.Secret] == 0 })
-		with.Spec.Container = &options
+	out, err := p.planSpec(ctx, s, digest)
+	options := *s.Spec.ContainerOptions()
+	unstored := func(f model.ContainerFile) bool { return p.owns(f.Secret) && p.Versions[f.Secret] == 0 }
+	if model.CodeOf(err) != model.CodeNotFound || !slices.ContainsFunc(options.Files, unstored) {
+		return out, err
 	}
-	req, err := p.request(&with)
+	options.Files = slices.DeleteFunc(slices.Clone(options.Files), unstored)
+	without := *s
+	without.Spec.Container = &options
+	return p.planSpec(ctx, &without, digest)
+}
+
+// planSpec is plan for the spec as it is.
+func (p *Project) planSpec(ctx context.Context, s *compose.Service, digest string) (*api.Planned, error) {
+	req, err := p.request(s)
 	if err != nil {
 		return nil, err
 	}
