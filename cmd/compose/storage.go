@@ -75,7 +75,13 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 			c.refuse(s.Name, "cannot have the file %s: %v", f.Path, err)
 		}
 	}
-	if err := (&model.AppSpec{Volumes: spec.Volumes, Container: o}).CheckMounts(); err != nil {
+	mounts := &model.AppSpec{Volumes: spec.Volumes, Container: o}
+	for _, at := range mounts.MountPoints() {
+		if !path.IsAbs(at) || at == "/" {
+			c.refuse(s.Name, "cannot mount anything at %q: write an absolute path below /", at)
+		}
+	}
+	if err := mounts.CheckMounts(); err != nil {
 		c.refuse(s.Name, "%v", err)
 	}
 	return directories
@@ -83,7 +89,7 @@ func (c *converter) storage(s *types.ServiceConfig, spec *model.AppSpec, o *mode
 
 // tmpfs converts a tmpfs with mount options.
 func (c *converter) tmpfs(s *types.ServiceConfig, dir, options string) model.Tmpfs {
-	mount := model.Tmpfs{Path: dir}
+	mount := model.Tmpfs{Path: path.Clean(dir)}
 	owned := strings.Contains(options, "id=") // it belongs to root all the same, so its mode would keep the user out
 	for option := range strings.SplitSeq(options, ",") {
 		var err error
@@ -412,7 +418,7 @@ func (c *converter) secret(s *types.ServiceConfig, f types.FileReferenceConfig, 
 		}
 		c.addSecret(s, "the secret "+f.Source, Secret{name, value})
 	}
-	target := cmp.Or(f.Target, f.Source)
+	target := path.Clean(cmp.Or(f.Target, f.Source))
 	if !path.IsAbs(target) {
 		target = path.Join(model.SecretsPath, target)
 	}

@@ -135,7 +135,24 @@ func TestWritableFileOfAMachineWithoutApps(t *testing.T) {
 	}
 }
 
-// The cluster would refuse these only after other secrets are stored, since a plan leaves new secrets out.
+// Docker takes paths in any spelling, and the cluster only clean ones.
+func TestPathsAreCleaned(t *testing.T) {
+	for _, mount := range []string{
+		`tmpfs: ["%s"]`, `tmpfs: ["%s:size=1m"]`, `volumes: [{type: tmpfs, target: "%s"}]`, `volumes: ["memory:%s"]`, `volumes: ["data:%s"]`,
+		`volumes: ["./s:%s:ro"]`, `volumes: [".:%s"]`, `secrets: [{source: s, target: "%s"}]`, `configs: [{source: c, target: "%s"}]`,
+	} {
+		for _, at := range []string{"/etc/a/", "/etc//a", "//etc/./b/../a"} {
+			mount := fmt.Sprintf(mount, at)
+			services, _ := convert(t, `{services: {web: {image: x, `+mount+`}}, secrets: {s: {file: s}}, configs: {c: {content: c}},
+  volumes: {data: {}, memory: {driver_opts: {type: tmpfs, device: tmpfs}}}}`, "s", "s")
+			if got := new(services["web"].Spec).MountPoints(); !reflect.DeepEqual(got, []string{"/etc/a"}) {
+				t.Errorf("%s: %q", mount, got)
+			}
+		}
+	}
+}
+
+// The cluster would refuse these, too, but by the names that its own fields have.
 func TestImpossibleSecrets(t *testing.T) {
 	t.Setenv("LARGE", strings.Repeat("x", model.MaxSecret+1))
 	for _, c := range []struct{ service, want string }{
@@ -146,6 +163,10 @@ func TestImpossibleSecrets(t *testing.T) {
 		{"secrets: [{source: s, target: .env}]", "/run/secrets/.env"},
 		{"configs: [{source: c, target: /run/secrets/db/c}]", "/run/secrets/db/c"},
 		{"secrets: [{source: s, target: /run/db/pw}, {source: s, target: pw}]", "<nil>"},
+		{"secrets: [{source: s, target: /etc/..}]", `web: cannot mount anything at "/": write an absolute path below /`},
+		{"tmpfs: [tmp]", `web: cannot mount anything at "tmp"`},
+		{"secrets: [{source: s, target: /run//secrets/db/pw}]", "/run/secrets cannot have directories"},
+		{"secrets: [s], tmpfs: /run/secrets/", "web: nothing can be mounted at /run/secrets"},
 		{"secrets: [s], tmpfs: /run/secrets", "web: nothing can be mounted at /run/secrets"},
 		{`volumes: ["./s:/a/b:ro", "./other:/a-b:ro"]`, "web: needs the private file /a-b, and the cluster would store it as p-web-a-b, like another"},
 		{`volumes: ["./s:/ä.pem:ro", "./other:/ö.pem:ro"]`, "the private file /ö.pem"},
