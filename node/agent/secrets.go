@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -48,6 +49,12 @@ func (c *container) secretMounts(ctx context.Context) ([]mount, error) {
 		}
 		return nil, fmt.Errorf("fetch secrets: %w", err)
 	}
+	for variable, name := range c.spec.Secrets {
+		if bytes.Contains(values[name], []byte{0}) {
+			return nil, &runtime.Error{Kind: runtime.ErrInvalid, What: "set the variable " + variable, Why: fmt.Errorf("the secret %s has a zero byte", name),
+				Do: fmt.Sprintf("store it without one, or mount it as a file only: container: {files: [{secret: %s}]}", name)}
+		}
+	}
 	if err := writeSecrets(c.cfg.SecretDir, secretsDir(c.cfg, c.task.ID), c.spec, values); err != nil {
 		return nil, fmt.Errorf("keep secrets in memory: %w", err)
 	}
@@ -64,8 +71,13 @@ func (c *container) savedSecretMounts() ([]mount, error) {
 	if _, err := os.Stat(filepath.Join(dir, secretsEnv)); err != nil {
 		return nil, errors.New("its secrets are not in memory any more, and only a master has them")
 	}
-	out := []mount{readOnly(secretsPath, dir)}
-	for i, f := range c.spec.ContainerOptions().Files {
+	var out []mount
+	files := c.spec.ContainerOptions().Files
+	if len(c.spec.Secrets) > 0 || slices.ContainsFunc(files, func(f model.ContainerFile) bool { return f.AmongSecrets() }) {
+		createMountPoints(dir, &c.spec)
+		out = append(out, readOnly(secretsPath, dir))
+	}
+	for i, f := range files {
 		if f.Secret != "" && !f.AmongSecrets() {
 			out = append(out, readOnly(f.Target(), filepath.Join(dir, secretFiles, strconv.Itoa(i))))
 		}
@@ -75,6 +87,30 @@ func (c *container) savedSecretMounts() ([]mount, error) {
 	}
 	self, err := os.Executable()
 	return append(out, readOnly(wrapperPath, self)), err
+}
+
+// createMountPoints creates in dir, which becomes secretsPath, what the app mounts below /var/run/secrets. In most images
+// that is the same directory, and an engine cannot write to it. Errors are ignored: the name may be that of a secret, and
+// if the image needs the mount point, the engine reports it.
+func createMountPoints(dir string, spec *model.AppSpec) {
+	points := spec.MountPoints()
+	for i, at := range points {
+		name, below := strings.CutPrefix(at, "/var"+secretsPath+"/")
+		if !below {
+			continue
+		}
+		file := i >= len(points)-len(spec.ContainerOptions().Files)
+		if i < len(spec.Volumes) && spec.Volumes[i].HostPath != "" {
+			info, err := os.Stat(spec.Volumes[i].HostPath)
+			file = err == nil && !info.IsDir()
+		}
+		if at = filepath.Join(dir, name); file {
+			_ = os.MkdirAll(filepath.Dir(at), 0o755)
+			_ = unix.Mknod(at, unix.S_IFREG, 0)
+		} else {
+			_ = os.MkdirAll(at, 0o755)
+		}
+	}
 }
 
 func readOnly(path, source string) mount {
@@ -229,7 +265,7 @@ func withSecrets(args []string) error {
 	for kv := range strings.SplitSeq(strings.TrimSuffix(string(raw), "\x00"), "\x00") {
 		key, value, _ := strings.Cut(kv, "=")
 		if err := os.Setenv(key, value); err != nil {
-			return fmt.Errorf("set %s: it has a zero byte: use the file below %s", key, secretsPath) // the value must not be in the message
+			return err
 		}
 	}
 	path, err := exec.LookPath(args[0])

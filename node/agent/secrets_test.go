@@ -84,6 +84,52 @@ func TestMissingSecretsAreNotRetried(t *testing.T) {
 	}
 }
 
+// A variable ends at a zero byte. A file can have any bytes.
+func TestSecretWithAZeroByte(t *testing.T) {
+	for _, value := range []string{"hunter2\x00LEAK=def", "\x00hunter2", "hunter2\x00"} {
+		c := &container{task: model.Task{ID: "web"}, spec: model.AppSpec{Secrets: map[string]string{"A": "nul"}}, cfg: Config{SecretDir: needs.Disk(t, "1m"),
+			Secrets: func(context.Context, string) (map[string][]byte, error) {
+				return map[string][]byte{"nul": []byte(value)}, nil
+			}}}
+		_, err := c.secretMounts(t.Context())
+		if err == nil || temporary(err) || !strings.Contains(err.Error(), "nul has a zero byte") || strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("%q as a variable: %v", value, err)
+		}
+		c.spec = model.AppSpec{Container: &model.ContainerOptions{Files: []model.ContainerFile{{Secret: "nul", Path: "/key"}}}}
+		mounts := withFiles(t, c).Mounts
+		if raw, err := os.ReadFile(mounts[len(mounts)-1].Source); string(raw) != value {
+			t.Errorf("%q as a file: %q, %v", value, raw, err)
+		}
+	}
+}
+
+// In most images /var/run is a link to /run. An engine cannot create a mount point in the read-only directory of the secrets.
+func TestMountsBelowVarRunSecrets(t *testing.T) {
+	c := &container{task: model.Task{ID: "web"}, cfg: Config{Dir: t.TempDir(), SecretDir: needs.Disk(t, "1m"),
+		Secrets: func(context.Context, string) (map[string][]byte, error) {
+			return map[string][]byte{"db": []byte("s3cret")}, nil
+		}}}
+	c.spec.Volumes = []model.VolumeMount{{Name: "data", Path: "/var/run/secrets/volume"}, {HostPath: "/etc/passwd", Path: "/var/run/secrets/host"}}
+	c.spec.Container = &model.ContainerOptions{Tmpfs: []model.Tmpfs{{Path: "/var/run/secrets/app/tmpfs"}}, Files: []model.ContainerFile{
+		{Secret: "db", Path: "/var/run/secrets/token"}, {Secret: "db", Path: "/var/run/secrets/app/token"},
+		{Content: "text", Path: "/var/run/secrets/text"}, {Content: "text", Path: "/var/run/secrets/db"}}}
+	for _, m := range withFiles(t, c).Mounts {
+		if m.Destination == secretsPath {
+			t.Errorf("%s is mounted, and nothing needs it", secretsPath)
+		}
+	}
+	c.spec.Secrets = map[string]string{"DB": "db"}
+	dir := withFiles(t, c).Mounts[0].Source
+	for name, isDir := range map[string]bool{"volume": true, "app/tmpfs": true, "host": false, "token": false, "app/token": false, "text": false} {
+		if info, err := os.Stat(filepath.Join(dir, name)); err != nil || info.IsDir() != isDir {
+			t.Errorf("%s, directory %v: %v", name, isDir, err)
+		}
+	}
+	if raw, err := os.ReadFile(filepath.Join(dir, "db")); string(raw) != "s3cret" {
+		t.Errorf("a mount point has replaced a secret: %q, %v", raw, err)
+	}
+}
+
 // The program is this test binary under the wrapper's name. Its mount namespace
 // has /run/secrets as a container would.
 func TestWrapperBecomesTheApp(t *testing.T) {

@@ -24,7 +24,7 @@ func (s *AppSpec) MountPoints() (paths []string) {
 // AmongSecrets reports whether the file is in SecretsPath.
 func (f *ContainerFile) AmongSecrets() bool { return path.Dir(f.Target()) == SecretsPath }
 
-// MountsSecrets reports whether the container has the directory SecretsPath.
+// MountsSecrets reports whether the container has secrets, or other files in SecretsPath.
 func (s *AppSpec) MountsSecrets() bool {
 	return len(s.SecretNames()) > 0 || slices.ContainsFunc(s.ContainerOptions().Files, func(f ContainerFile) bool { return f.AmongSecrets() })
 }
