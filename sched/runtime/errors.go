@@ -28,8 +28,8 @@ var (
 	ErrInvalid = errors.New("invalid container spec")
 	// ErrCommand: the image has no such command, or it is not executable.
 	ErrCommand = errors.New("command cannot be run")
-	// ErrMountPoint: the path of a mount is inside a read-only one, and does not exist there.
-	ErrMountPoint = errors.New("mount point is missing in a read-only volume")
+	// ErrMountPoint: nothing of that kind can be mounted at the path of a mount.
+	ErrMountPoint = errors.New("mount point cannot be used")
 	// ErrUnavailable: the engine or registry does not answer; retry later.
 	ErrUnavailable = errors.New("runtime unavailable")
 	// ErrUnsupported: this engine cannot do that here.
@@ -75,19 +75,30 @@ var advice = map[error]string{
 	ErrPortInUse:     "stop the program that listens on it, or choose another host port",
 	ErrNoSpace:       "free disk space on the node (appliance doctor shows where) and retry",
 	ErrCommand:       "check the image's entrypoint and the app's cmd or args",
-	ErrMountPoint:    "create that file or directory in the volume, or choose a path outside of it",
 	ErrUnavailable:   "check that the engine runs on this node (appliance doctor)",
 }
 
-var readOnlyMountPoint = regexp.MustCompile(`to rootfs at "(.*?)".*read-only file system`)
+// failedMount matches the error of runc for a mount, from its path on.
+var failedMount = regexp.MustCompile(`to rootfs at "(.*?)".*`)
+
+// mountFaults are the causes that another attempt would meet again. The first match counts.
+var mountFaults = []struct{ pattern, why, do string }{
+	{"read-only file system", "it is missing in a read-only volume", "create that file or directory in the volume, or choose a path outside of it"},
+	{"not a directory|move_mount .*: invalid argument", "a file and a directory would have the same path", "mount a file on a file, a volume or tmpfs on a directory, and nothing below a file; or choose a new path"},
+	{`at "/proc/`, "it is in /proc", "choose another path"},
+	{"file name too long", "its name is too long", "choose a shorter one"},
+	{"too many levels of symbolic links", "its symbolic links form a loop", "choose another path"},
+}
 
 // MountPointError returns an ErrMountPoint if the error of runc for the start of a container means that, and else nil.
 func MountPointError(err error, id string) error {
-	m := readOnlyMountPoint.FindStringSubmatch(err.Error())
-	if m == nil {
-		return nil
+	m := failedMount.FindStringSubmatch(err.Error())
+	for _, f := range mountFaults {
+		if m != nil && regexp.MustCompile(f.pattern).MatchString(m[0]) {
+			return &Error{Kind: ErrMountPoint, What: "start container " + id, Why: fmt.Errorf("%s: %s", f.why, m[1]), Do: f.do}
+		}
 	}
-	return Fail(ErrMountPoint, errors.New(m[1]), "start container %s", id)
+	return nil
 }
 
 // Fail builds an Error with the standard advice for its kind.

@@ -333,6 +333,22 @@ func testMountPoint(t *testing.T, s *suite) {
 			t.Errorf("%v, want ErrMountPoint with the path", err)
 		}
 	}
+	// The image has the directory /tmp and the file /app. An empty source means a tmpfs.
+	for _, m := range []runtime.Mount{{Source: file, Destination: "/tmp"}, {Source: file, Destination: "/etc"}, {Source: dir, Destination: "/app"}, {Destination: "/app"},
+		{Source: file, Destination: "/app/x"}, {Source: dir, Destination: "/app/x/y"}, {Destination: "/app/x"},
+		{Source: file, Destination: "/proc/x"}, {Destination: "/proc/x"}, {Source: file, Destination: "/sys/x"}, {Source: file, Destination: "/" + strings.Repeat("x", 256)},
+	} {
+		spec := s.spec(t, "exit", "0")
+		if m.Source == "" {
+			spec.Tmpfs = []runtime.Tmpfs{{Path: m.Destination}}
+		} else {
+			spec.Mounts = []runtime.Mount{m}
+		}
+		s.create(t, spec)
+		if err := s.rt.Start(ctx(t), spec.ID); !errors.Is(err, runtime.ErrMountPoint) || !strings.Contains(err.Error(), ": "+m.Destination+"; ") {
+			t.Errorf("%+v: %v, want ErrMountPoint with the path", m, err)
+		}
+	}
 }
 
 func testHostname(t *testing.T, s *suite) {
