@@ -52,8 +52,8 @@ type load struct {
 	lin     *linear
 	leases  *leases
 	volumes []*volume
-	writers []*volumeWriter // of all volumes
-	steady  atomic.Bool     // the number of instances must not change
+	writers writers     // of all volumes
+	steady  atomic.Bool // the number of instances must not change
 
 	notesMu sync.Mutex
 	notes   map[string]string // path -> name, acknowledged

@@ -29,7 +29,7 @@ type Loss struct {
 	Stall time.Duration `json:"stall_ns"` // the longest time that one of the writers had no acknowledgement
 }
 
-// lose carries out a step whose fault lasts until all writers are served by other masters.
+// lose carries out a step whose fault lasts until the writers of all other machines are served by other masters.
 func (r *run) lose(ctx context.Context, st Step) (Active, error) {
 	r.awaitRecovery(ctx) // from the previous loss
 	victim, err := r.gather(ctx, st.On)
@@ -39,14 +39,15 @@ func (r *run) lose(ctx context.Context, st Step) (Active, error) {
 		}
 		return Active{}, err
 	}
-	r.load.swapStall()
+	lost, others := r.load.writers.split(victim)
+	others.swapStall()
 	a, err := r.control.Begin(ctx, Spec{Kind: st.Do, Groups: [][]string{{victim}}, For: lostTime})
 	if err != nil {
 		return Active{}, err
 	}
 	err = retry(ctx, lostTime, func(ctx context.Context) error { return r.servedWithout(ctx, victim) })
 	if err == nil {
-		err = r.load.awaitWrites(ctx)
+		err = others.awaitWrites(ctx)
 	}
 	if ctx.Err() != nil {
 		return Active{}, ctx.Err()
@@ -54,10 +55,16 @@ func (r *run) lose(ctx context.Context, st Step) (Active, error) {
 	if err != nil {
 		r.results.violate(stallRule, "%s: %v", a.Title, err)
 	}
-	loss := Loss{st.Do, r.load.swapStall()}
+	loss := Loss{st.Do, others.swapStall()}
 	r.report.Losses = append(r.report.Losses, loss)
 	a.Title += fmt.Sprintf(": writes stalled for %.2f s", loss.Stall.Seconds())
 	r.heal(ctx)
+	if err := lost.awaitWrites(ctx); err != nil && ctx.Err() == nil {
+		r.results.violate(targetRule, "after %s: %v", a.Title, err)
+	}
+	for _, w := range lost {
+		w.swapNoticed() // an app of the lost master itself may lose its lock, or its life
+	}
 	a.Until = time.Now()
 	return a, nil
 }
@@ -80,16 +87,16 @@ func (r *run) bypass(ctx context.Context, st Step) (Active, error) {
 	if at := slices.IndexFunc(groups(st.On), func(g []string) bool { return g[0] == "leader" }); at >= 0 && ends[at][0] != r.currentLeader(ctx) {
 		return Active{}, model.Errorf(model.CodeUnavailable, "%s does not lead any more", ends[at][0])
 	}
-	r.load.swapStall()
+	r.load.writers.swapStall()
 	a, err := r.control.Begin(ctx, Spec{Kind: st.Do, Groups: ends, For: lostTime})
 	if err != nil {
 		return Active{}, err
 	}
-	err = r.load.awaitWrites(ctx)
+	err = r.load.writers.awaitWrites(ctx)
 	if ctx.Err() != nil {
 		return Active{}, ctx.Err()
 	}
-	stall := r.load.swapStall()
+	stall := r.load.writers.swapStall()
 	a.Title += fmt.Sprintf(": writes stalled for %.2f s", stall.Seconds())
 	if r.results.check(bypassRule, 1); err != nil || stall > worstCut {
 		r.results.violate(bypassRule, "%s", a.Title)
@@ -122,8 +129,8 @@ func (r *run) servedWithout(ctx context.Context, master string) error {
 }
 
 // swapStall returns the longest stall of a writer since the last call.
-func (l *load) swapStall() (longest time.Duration) {
-	for _, w := range l.writers {
+func (ws writers) swapStall() (longest time.Duration) {
+	for _, w := range ws {
 		longest = max(longest, w.swapStall())
 	}
 	return longest
@@ -169,7 +176,7 @@ func (r *Report) volumesText() string {
 	return b.String()
 }
 
-// volumeGap returns the longest outage of the clients that write to volumes.
+// volumeGap returns the longest outage of the clients that write to volumes from agents.
 func volumeGap(clients []ClientStats) (longest time.Duration) {
 	for _, c := range clients {
 		if strings.HasPrefix(c.Client, volumeClient) {

@@ -84,14 +84,14 @@ func (r *run) watchOverload(ctx context.Context) (stop func()) {
 	}
 }
 
-// tasks returns the ids of the app's live tasks.
+// tasks returns the live tasks, as MACHINE/ID.
 func (r *run) tasks(ctx context.Context) (ids []string) {
 	_ = retry(ctx, settleTime, func(ctx context.Context) error {
 		list, err := r.load.randomNode().get[[]api.TaskView](ctx, api.Prefix+"/tasks")
 		live := map[string]bool{}
 		for _, t := range list {
 			if t.Live() {
-				live[t.ID] = true
+				live[t.NodeName+"/"+t.ID] = true
 			}
 		}
 		ids = slices.Sorted(maps.Keys(live))

@@ -63,6 +63,8 @@ type volumeWriter struct {
 	client string // name in the report
 	app    *node
 	volume *volume
+	// onMaster says that faults of masters may hit the app itself.
+	onMaster bool
 
 	mu      sync.Mutex
 	process string    // of the app, at its last response

@@ -15,6 +15,7 @@ import (
 
 	"appliance/node/api"
 	"appliance/raft/model"
+	"appliance/vagrant"
 	"appliance/vagrant/chaos/fault"
 	"appliance/vagrant/chaos/writer"
 )
@@ -148,16 +149,16 @@ func TestErrorsAndRestartsOfWritersAreFound(t *testing.T) {
 func TestStallsAreMeasured(t *testing.T) {
 	const pause = 100 * time.Millisecond
 	v, _ := directory(t)
-	l := &load{writers: v.writers}
+	all := writers(v.writers)
 	writeRecords(t, v, 2)
-	l.swapStall()
+	all.swapStall()
 	began := time.Now()
 	time.Sleep(pause)
-	if got := l.swapStall(); got < pause || v.writers[0].wrote(began) {
+	if got := all.swapStall(); got < pause || v.writers[0].wrote(began) {
 		t.Errorf("a stall that lasts: %s", got)
 	}
 	writeRecords(t, v, 4)
-	if got := l.swapStall(); got < pause || got > time.Hour || !v.writers[0].wrote(began) {
+	if got := all.swapStall(); got < pause || got > time.Hour || !v.writers[0].wrote(began) {
 		t.Errorf("a stall that is over: %s", got)
 	}
 }
@@ -180,6 +181,18 @@ func TestLongStallsAreFound(t *testing.T) {
 				t.Error(r.report.Text())
 			}
 		})
+	}
+}
+
+func TestOnlyTasksOfMastersMayBeReplaced(t *testing.T) {
+	cluster, err := vagrant.LoadFile("../testdata/masters-with-apps.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for after, want := range map[string]bool{"mm1/a ms1/b": true, "ms1/b ms2/c": true, "mm1/a ms1/c": false, "ms1/b": false, "mm1/a ms1/b ms2/c": false} {
+		if onlyLostWithMasters(cluster, []string{"mm1/a", "ms1/b"}, strings.Fields(after)) != want {
+			t.Errorf("%s: not %v", after, want)
+		}
 	}
 }
 

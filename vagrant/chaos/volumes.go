@@ -19,6 +19,7 @@ import (
 	"appliance/node/api"
 	"appliance/raft/model"
 	"appliance/raft/sleep"
+	"appliance/vagrant"
 	"appliance/vagrant/chaos/writer"
 	"appliance/vagrant/lab"
 )
@@ -27,7 +28,7 @@ const (
 	// ownVolume is used by one host, which therefore gets a delegation (nfs/DESIGN.md), and sharedVolume by two.
 	ownVolume    = "chaos-own"
 	sharedVolume = "chaos-shared"
-	// volumeClient begins the names of their clients.
+	// volumeClient begins the names of their clients on agents.
 	volumeClient = "volume write"
 
 	writerSocket = "chaos-writer.sock"   // beside that of the machine's API
@@ -35,11 +36,16 @@ const (
 	maxCopies    = 3                     // of a volume, if there are so many masters
 )
 
-// writerApps are the machines with a writer app, and the volumes that it mounts.
-var writerApps = []struct {
-	machine string
-	volumes []string
-}{{"ms1", []string{ownVolume, sharedVolume}}, {"ms2", []string{sharedVolume}}}
+// writtenOn returns the volumes that the writer app of a machine mounts; none if it has no such app.
+func writtenOn(m vagrant.Machine) []string {
+	switch {
+	case m.Name == "ms1":
+		return []string{ownVolume, sharedVolume}
+	case m.Name == "ms2", m.Role == vagrant.RoleBoth:
+		return []string{sharedVolume}
+	}
+	return nil
+}
 
 // deployWriters deploys the writer apps and adds their clients to the load. They run
 // the machine's own binary, so that any image will do.
@@ -49,24 +55,30 @@ func (r *run) deployWriters(ctx context.Context) error {
 		volumes[name] = &volume{name: name, results: r.results, read: r.readFile}
 		r.load.volumes = append(r.load.volumes, volumes[name])
 	}
-	for _, a := range writerApps {
-		app := newNodeAt(a.machine, filepath.Join(filepath.Dir(r.lab.APISocket(a.machine)), writerSocket))
+	for _, m := range r.cluster.Machines {
+		if len(writtenOn(m)) == 0 {
+			continue
+		}
+		app := newNodeAt(m.Name, filepath.Join(filepath.Dir(r.lab.APISocket(m.Name)), writerSocket))
 		mounts := []model.VolumeMount{{HostPath: "/usr/local/bin", Path: "/host/bin", ReadOnly: true}, {HostPath: "/run/appliance", Path: "/host/run"}}
-		for _, name := range a.volumes {
+		for _, name := range writtenOn(m) {
 			mounts = append(mounts, model.VolumeMount{Name: name, Path: "/" + name, Shared: name == sharedVolume})
-			w := &volumeWriter{client: fmt.Sprintf("%s, %s on %s", volumeClient, name, a.machine), app: app, volume: volumes[name]}
+			w := &volumeWriter{client: fmt.Sprintf("%s, %s on %s", volumeClient, name, m.Name), app: app, onMaster: m.Master(), volume: volumes[name]}
+			if w.onMaster {
+				w.client = "master's " + w.client
+			}
 			volumes[name].writers, r.load.writers = append(volumes[name].writers, w), append(r.load.writers, w)
 		}
 		spec, err := json.Marshal(map[string]any{
 			"command": []string{"/host/bin/appliance"}, "env": map[string]string{writer.SocketEnv: "/host/run/" + writerSocket},
 			"network": "none", "volumes": mounts, "killGrace": "1s", "upgrade": map[string]string{"settle": "0s"},
-			"constraints": []model.Constraint{{Attribute: "hostname", Operator: "IS", Value: a.machine}},
+			"constraints": []model.Constraint{{Attribute: "hostname", Operator: "IS", Value: m.Name}},
 		})
 		if err == nil {
-			err = r.post(ctx, "/deploy", api.DeployRequest{App: "chaos-writer-" + a.machine, Env: envTest, Image: appName, Spec: spec})
+			err = r.post(ctx, "/deploy", api.DeployRequest{App: "chaos-writer-" + m.Name, Env: envTest, Image: appName, Spec: spec})
 		}
 		if err != nil {
-			return fmt.Errorf("deploy the app that writes to volumes on %s: %w", a.machine, err)
+			return fmt.Errorf("deploy the app that writes to volumes on %s: %w", m.Name, err)
 		}
 	}
 	if err := retry(ctx, settleTime, r.monitor.settled); err != nil { // else the apps of an earlier run answer, and are then replaced
@@ -139,10 +151,25 @@ func (r *run) readVolumes(ctx context.Context, all bool) {
 	}
 }
 
+// writers are clients that write to volumes.
+type writers []*volumeWriter
+
+// split returns those on a machine, and the others.
+func (ws writers) split(machine string) (on, others writers) {
+	for _, w := range ws {
+		if w.app.name == machine {
+			on = append(on, w)
+		} else {
+			others = append(others, w)
+		}
+	}
+	return on, others
+}
+
 // awaitWrites waits until each writer has completed a new write.
-func (l *load) awaitWrites(ctx context.Context) error {
+func (ws writers) awaitWrites(ctx context.Context) error {
 	began := time.Now()
-	for _, w := range l.writers {
+	for _, w := range ws {
 		for !w.wrote(began) {
 			if sleep.For(ctx, writePause) != nil || time.Since(began) > settleTime {
 				return fmt.Errorf("no write of client %q was acknowledged for %s", w.client, time.Since(began).Round(time.Second))
@@ -180,7 +207,7 @@ func (r *run) gather(ctx context.Context, target string) (master string, err err
 		return copied(volumes, len(r.cluster.Masters()))
 	})
 	if err == nil {
-		err = r.load.awaitWrites(ctx)
+		err = r.load.writers.awaitWrites(ctx)
 	}
 	return master, err
 }
@@ -236,10 +263,10 @@ func (r *run) watchVolumes(ctx context.Context, sc Scenario) (verify func()) {
 		before = r.tasks(ctx)
 	}
 	return func() {
-		violate(targetRule, r.load.awaitWrites(ctx))
+		violate(targetRule, r.load.writers.awaitWrites(ctx))
 		r.load.checkNoticed(sc)
 		if steady {
-			if after := r.tasks(ctx); !slices.Equal(before, after) {
+			if after := r.tasks(ctx); !onlyLostWithMasters(r.cluster, before, after) {
 				violate(unnoticedRule, fmt.Errorf("tasks were replaced: before %v, after %v", before, after))
 			}
 			r.load.steady.Store(false)
@@ -247,11 +274,20 @@ func (r *run) watchVolumes(ctx context.Context, sc Scenario) (verify func()) {
 	}
 }
 
+// onlyLostWithMasters reports whether two results of run.tasks differ only by replacements for tasks of masters.
+func onlyLostWithMasters(cluster vagrant.Cluster, before, after []string) bool {
+	return len(before) == len(after) && !slices.ContainsFunc(before, func(task string) bool {
+		name, _, _ := strings.Cut(task, "/")
+		m, _ := cluster.Machine(name)
+		return !m.Master() && !slices.Contains(after, task)
+	})
+}
+
 // checkNoticed checks the errors and restarts of writers since the last call.
 func (l *load) checkNoticed(sc Scenario) {
 	for _, w := range l.writers {
 		n := w.swapNoticed()
-		if !sc.onlyMasters() {
+		if !sc.onlyMasters() || w.onMaster && !sc.replacesMasters() {
 			continue // a host that is down or unreachable may lose its tasks and volumes
 		}
 		l.results.check(unnoticedRule, 1)

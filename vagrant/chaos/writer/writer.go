@@ -1,7 +1,7 @@
 // Package writer is the app through which package chaos writes to volumes. It runs in
 // a container, and takes requests on a unix socket:
 //
-//	PUT /FILE?at=OFFSET   writes the body and calls fsync
+//	PUT /FILE?at=OFFSET   locks that range, writes the body, calls fsync and unlocks
 //	DELETE /FILE          closes and removes the file
 //
 // Files stay open between requests, like those of a database. The status 500 says that
@@ -21,6 +21,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 const (
@@ -89,13 +91,27 @@ func (w *writer) write(path string, data []byte, at int64) (err error) {
 			return err
 		}
 	}
-	if _, err = f.WriteAt(data, at); err == nil {
-		err = f.Sync()
-	}
-	if err != nil || !w.keep(path, f) {
+	if err = commit(f, data, at); err != nil || !w.keep(path, f) {
 		return errors.Join(err, f.Close())
 	}
 	return nil
+}
+
+// commit writes under a lock, which it keeps after an error. Unlike a write, that waits for the grace period of a server.
+func commit(f *os.File, data []byte, at int64) error {
+	lock := func(kind int16) error {
+		return os.NewSyscallError("fcntl", unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLKW, &unix.Flock_t{Type: kind, Start: at, Len: int64(len(data))}))
+	}
+	if err := lock(unix.F_WRLCK); err != nil {
+		return err
+	}
+	if _, err := f.WriteAt(data, at); err != nil {
+		return err
+	}
+	if err := f.Sync(); err != nil {
+		return err
+	}
+	return lock(unix.F_UNLCK)
 }
 
 func (w *writer) remove(path string) (err error) {
