@@ -82,7 +82,7 @@ const passwordEnv = "APPLIANCE_BACKUP_PASSWORD"
 // repository returns the argument of that name, a directory as an absolute path.
 func repository(arg string) (string, error) {
 	if backup.IsAddress(arg) {
-		return arg, nil
+		return arg, backup.CheckRepository(arg)
 	}
 	if kind, _, found := strings.Cut(arg, ":"); found && !strings.Contains(kind, "/") { // the rest may have a password
 		return "", model.Errorf(model.CodeInvalid, "backups cannot be at an address that begins with %s:", kind).

@@ -15,6 +15,7 @@ func TestRepositoryArgument(t *testing.T) {
 	for arg, valid := range map[string]bool{
 		"/mnt/backup": true, "backup": true, "./10:30": true, "/mnt/10:30": true, "s3:host/bucket": true, "sftp:host:/b": true,
 		"rest:https://me:hunter2@host/": false, "b2:bucket:path": false, "https://me:hunter2@host/": false,
+		"s3:http://id:/hunter2$@host/bucket": false, "sftp:me:a/hunter2 @host:b": false, "s3:host/bucket/c#2": false,
 	} {
 		if got, err := repository(arg); (err == nil) != valid || err != nil && strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%s: %q, %v", arg, got, err)

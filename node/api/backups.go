@@ -41,6 +41,9 @@ func (s *Server) expectBackups(ctx context.Context, in *BackupSchedule) (any, er
 	if in.Every < 0 {
 		return nil, model.Errorf(model.CodeInvalid, "%s is no time between backups", in.Every)
 	}
+	if err := backup.CheckRepository(in.Where); err != nil && in.Where != "" {
+		return nil, err
+	}
 	if err := s.Cluster.Sync(ctx); err != nil {
 		return nil, err
 	}

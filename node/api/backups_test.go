@@ -41,19 +41,19 @@ func TestBackupSchedule(t *testing.T) {
 func TestBackupElsewhereDoesNotHideAFailedSchedule(t *testing.T) {
 	h, first := newFixture(t), commandtest.Start
 	raiseLevel(h)
-	h.Must(&command.RecordBackup{At: first, Where: "sftp://far"})
-	h.call(t, http.MethodPost, "/backups/schedule", `{"every": "1h", "where": "sftp://far"}`, nil)
+	h.Must(&command.RecordBackup{At: first, Where: "sftp://far/b"})
+	h.call(t, http.MethodPost, "/backups/schedule", `{"every": "1h", "where": "sftp://far/b"}`, nil)
 	expect := func(want model.Backups) {
 		t.Helper()
 		if got := slices.Collect(state.Clusters.All(h.Store.Snapshot()))[0].Scheduled; got.Where != want.Where || !got.At.Equal(want.At) || got.Failed != want.Failed {
 			t.Errorf("%+v, want %+v", got, want)
 		}
 	}
-	h.Must(&command.RecordBackup{At: first.Add(time.Hour), Where: "sftp://far", Failed: "no login"})
+	h.Must(&command.RecordBackup{At: first.Add(time.Hour), Where: "sftp://far/b", Failed: "no login"})
 	h.Must(&command.RecordBackup{At: first.Add(2 * time.Hour), Where: "/mnt/near"})
-	expect(model.Backups{Where: "sftp://far", At: first, Failed: "no login"})
-	h.Must(&command.RecordBackup{At: first.Add(3 * time.Hour), Where: "sftp://far"})
-	expect(model.Backups{Where: "sftp://far", At: first.Add(3 * time.Hour)})
+	expect(model.Backups{Where: "sftp://far/b", At: first, Failed: "no login"})
+	h.Must(&command.RecordBackup{At: first.Add(3 * time.Hour), Where: "sftp://far/b"})
+	expect(model.Backups{Where: "sftp://far/b", At: first.Add(3 * time.Hour)})
 	h.call(t, http.MethodPost, "/backups/schedule", `{"every": 0}`, nil)
 	expect(model.Backups{})
 }
@@ -62,7 +62,7 @@ func TestBackupElsewhereDoesNotHideAFailedSchedule(t *testing.T) {
 func TestScheduleDuringAnUpgradeIsStoredWithoutItsRepository(t *testing.T) {
 	h := newFixture(t)
 	raiseLevelTo(h, command.LevelScheduledWhere-1)
-	resp := h.call(t, http.MethodPost, "/backups/schedule", `{"every": "1h", "where": "sftp://far"}`, nil)
+	resp := h.call(t, http.MethodPost, "/backups/schedule", `{"every": "1h", "where": "sftp://far/b"}`, nil)
 	c := slices.Collect(state.Clusters.All(h.Store.Snapshot()))[0]
 	if resp.StatusCode != http.StatusOK || c.BackupEvery != model.Duration(time.Hour) || c.Scheduled != (model.Backups{}) {
 		t.Errorf("status %d, every %s, %+v", resp.StatusCode, c.BackupEvery, c.Scheduled)
@@ -78,5 +78,16 @@ func TestNoBackupBeginsDuringAStop(t *testing.T) {
 	h.server.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodPost, "https://mm1"+api.Prefix+"/backups", strings.NewReader(`{"repository": "/mnt/backup"}`)))
 	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "being stopped") {
 		t.Errorf("status %d: %s", w.Code, w.Body)
+	}
+}
+
+func TestScheduleWithAPasswordIsNotStored(t *testing.T) {
+	h := newFixture(t)
+	raiseLevel(h)
+	for _, where := range []string{"s3:http://id:/hunter2@host/bucket", "rest:https://me:hunter2@host/"} {
+		resp := h.call(t, http.MethodPost, "/backups/schedule", `{"every": "1h", "where": "`+where+`"}`, nil)
+		if c := slices.Collect(state.Clusters.All(h.Store.Snapshot()))[0]; resp.StatusCode == http.StatusOK || c.Scheduled.Where != "" {
+			t.Errorf("status %d, %+v", resp.StatusCode, c.Scheduled)
+		}
 	}
 }

@@ -31,34 +31,55 @@ func IsAddress(repository string) bool {
 
 const s3, sftp = "s3:", "sftp:"
 
+// CheckRepository validates how a repository is written. One that fails must be neither shown nor stored: it may have a password.
+func CheckRepository(repository string) error {
+	_, err := identify(repository)
+	return err
+}
+
+// identify returns the same text for all ways to write a repository.
+func identify(repository string) (string, error) {
+	if filepath.IsAbs(repository) {
+		return filepath.Clean(repository), nil
+	}
+	if !IsAddress(repository) {
+		return "", badAddress(errors.New("it neither begins with s3: or sftp: nor is the whole path of a directory"))
+	}
+	id, err := restic.Identify(repository)
+	if err != nil {
+		return "", badAddress(err)
+	}
+	return id, nil
+}
+
+func badAddress(why error) error {
+	return model.Errorf(model.CodeInvalid, "backups cannot be at that address").Because("%v", why).
+		Try("such as /mnt/backup, s3:https://s3.example.org/BUCKET/cluster or sftp:USER@HOST:/srv/backup")
+}
+
 // minPassword is the length of the shortest password for a new repository, in bytes.
 const minPassword = 8
 
 // storage reports when the repository is silent: with all attempts it may take many minutes to give up.
 func (p Place) storage(report func(string)) (restic.Storage, error) {
 	var storage restic.Storage
-	var err error
+	err := CheckRepository(p.Repository)
 	switch {
+	case err != nil:
+		return nil, err
 	case strings.HasPrefix(p.Repository, s3):
 		storage, err = restic.S3(p.Repository, p.S3)
 	case strings.HasPrefix(p.Repository, sftp):
 		storage, err = restic.SFTP(p.Repository)
-	case filepath.IsAbs(p.Repository):
-		storage = restic.Mounted(restic.Dir(p.Repository))
 	default:
-		err = errors.New("it is neither an address nor the whole path of a directory")
+		storage = restic.Mounted(restic.Dir(p.Repository))
 	}
 	if errors.Is(err, restic.ErrNoCA) {
 		return nil, model.Errorf(model.CodeInvalid, "the server of the backups cannot be verified").Because("%v", err).
 			Try("name the certificate of the server's CA, a file with the line BEGIN CERTIFICATE")
 	}
 	if err != nil {
-		where := "in " + p.Repository
-		if IsAddress(p.Repository) { // it may have a password
-			where = "at that address"
-		}
-		return nil, model.Errorf(model.CodeInvalid, "backups cannot be %s", where).Because("%v", err).
-			Try("such as /mnt/backup, s3:https://s3.example.org/BUCKET/cluster or sftp:USER@HOST:/srv/backup")
+		return nil, badAddress(err)
 	}
 	if p.Existing { // as for the timer, whose next attempt may be a day later
 		restic.Proven(storage)

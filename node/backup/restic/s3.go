@@ -106,9 +106,12 @@ func splitS3(address string) (server *url.URL, bucket, prefix string, err error)
 	if !strings.Contains(text, "://") {
 		text = "https://" + strings.TrimPrefix(text, "//")
 	}
-	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.User != nil || u.RawQuery != "" {
-		return nil, "", "", errors.New("it is not like s3:https://HOST/BUCKET/PREFIX") // err may have a password
+	u, err := parseURL(text)
+	if err != nil {
+		return nil, "", "", err
+	}
+	if u.Scheme != "https" && u.Scheme != "http" || u.User != nil {
+		return nil, "", "", errors.New("it is not like s3:https://HOST/BUCKET/PREFIX")
 	}
 	bucket, prefix, _ = strings.Cut(strings.TrimPrefix(path.Clean("/"+u.Path), "/"), "/")
 	if bucket == "" {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net/url"
 	"os"
 	"os/exec"
 	"path"
@@ -32,25 +31,30 @@ type sshDir struct {
 // sshName is what a user or host may be. Commands in ~/.ssh/config can contain them.
 var sshName = regexp.MustCompile(`^[A-Za-z0-9_:][A-Za-z0-9_.:@%-]*$`)
 
-// sshPassword matches an address with USER:PASSWORD@.
-var sshPassword = regexp.MustCompile(`^sftp:(//[^/:]*:[^/]*@|[^/:@]*:[^/]*@[^/]*:)`)
-
 // sshPort matches a path that begins with what was meant as a port.
 var sshPort = regexp.MustCompile(`^\d+:`)
 
 // SFTP returns the Storage at an address as restic writes it: sftp:USER@HOST:PATH or sftp://USER@HOST[:PORT]/PATH.
 // In both, the path begins in the user's home directory if it does not begin with a slash of its own.
 func SFTP(address string) (Storage, error) {
-	var user, host, port, dir string
-	if sshPassword.MatchString(address) {
-		return nil, errors.New("it has a password; log in with a key (if that is a directory, write ./ before it)")
+	args, dir, err := splitSFTP(address)
+	if err != nil {
+		return nil, err
 	}
+	return &remote{Storage: &sshDir{args: args, dir: dir}}, nil
+}
+
+// splitSFTP returns the arguments of ssh and the directory for an address.
+func splitSFTP(address string) (args []string, dir string, err error) {
+	var user, host, port string
 	if strings.HasPrefix(address, "sftp://") {
-		u, err := url.Parse(address)
+		u, err := parseURL(address)
 		if err != nil {
-			return nil, errors.New("it is not like sftp://USER@HOST/PATH") // err may have a password
+			return nil, "", err
 		}
 		user, host, port, dir = u.User.Username(), u.Hostname(), u.Port(), strings.TrimPrefix(u.Path, "/")
+	} else if sshPassword.MatchString(address) {
+		return nil, "", errLogin
 	} else {
 		host, dir, _ = strings.Cut(strings.TrimPrefix(address, "sftp:"), ":")
 		if before, after, ok := strings.CutLast(host, "@"); ok {
@@ -58,9 +62,9 @@ func SFTP(address string) (Storage, error) {
 		}
 	}
 	if dir == "" || port == "" && sshPort.MatchString(dir) || !sshName.MatchString(host) || user != "" && !sshName.MatchString(user) {
-		return nil, errors.New("it is not like sftp:USER@HOST:/PATH or, with a port or an IPv6 address in brackets, sftp://USER@HOST:PORT//PATH")
+		return nil, "", errors.New("it is not like sftp:USER@HOST:/PATH or, with a port or an IPv6 address in brackets, sftp://USER@HOST:PORT//PATH")
 	}
-	args := []string{"-o", "BatchMode=yes", "-o", "StrictHostKeyChecking=yes", "-o", "ConnectTimeout=15", "-o", "ServerAliveInterval=15",
+	args = []string{"-o", "BatchMode=yes", "-o", "StrictHostKeyChecking=yes", "-o", "ConnectTimeout=15", "-o", "ServerAliveInterval=15",
 		"-o", "ControlMaster=no"} // nobody must rely on a connection that is killed
 	if user != "" {
 		args = append(args, "-l", user)
@@ -68,7 +72,7 @@ func SFTP(address string) (Storage, error) {
 	if port != "" {
 		args = append(args, "-p", port)
 	}
-	return &remote{Storage: &sshDir{args: append(args, "-s", "--", host, "sftp"), dir: path.Clean(dir)}}, nil
+	return append(args, "-s", "--", host, "sftp"), path.Clean(dir), nil
 }
 
 // sshConn is a running program ssh.
