@@ -220,6 +220,7 @@ func describe(s restic.Snapshot) Backup {
 // If keep is not 0, it then deletes old backups of this cluster until that many are left. If the disk is full it does that
 // at once, and begins again if there were any.
 func (s *Service) Create(ctx context.Context, p Place, keep int, report func(string)) (Backup, error) {
+	p.keep = keep
 	storage, err := p.storage(report)
 	if err != nil {
 		return Backup{}, err // not for the state: it may be an address with a password

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"time"
@@ -22,6 +23,8 @@ type Place struct {
 	S3         *restic.S3Keys `json:"s3,omitempty"`
 	// Existing forbids making a repository: an empty directory may be where a disk is not mounted.
 	Existing bool `json:"existing,omitempty"`
+
+	keep int // of Create, for explain
 }
 
 // IsAddress reports whether a repository is not a directory of the master, but on a server. It is written as for restic.
@@ -121,6 +124,9 @@ func (p Place) create(ctx context.Context, storage restic.Storage, report func(s
 
 func isFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
+// tilde matches an address of SFTP whose path begins with ~.
+var tilde = regexp.MustCompile(`^sftp:(//[^/]*/|[^:]*:)/?~`)
+
 // explain says what an error of the repository means for the user.
 func (p Place) explain(err error) error {
 	var known *model.Error
@@ -129,6 +135,9 @@ func (p Place) explain(err error) error {
 	switch {
 	case err == nil, errors.As(err, &known), errors.Is(err, context.Canceled):
 		return err
+	case errors.Is(err, restic.ErrMissing) && tilde.MatchString(p.Repository):
+		return model.Errorf(model.CodeNotFound, "there are no backups in %s", p.Repository).
+			Try("leave out ~/, since ~ is not expanded: a path without a slash of its own begins in the user's home directory")
 	case errors.Is(err, restic.ErrMissing) && p.Existing:
 		return model.Errorf(model.CodeNotFound, "there are no backups in %s", p.Repository).Because("its disk may not be mounted").
 			Try("mount it. Only if the earlier backups are gone for good: appliance backup create --existing=false %s", p.Repository)
@@ -140,7 +149,8 @@ func (p Place) explain(err error) error {
 		return model.Errorf(model.CodeConflict, "no repository was made in %s", p.Repository).Because("%v", err).
 			Try("repeat the command with the password of the other attempt, or use an empty directory")
 	case errors.Is(err, restic.ErrPassword):
-		return model.Errorf(model.CodeDenied, "the password is not that of the backups in %s", p.Repository)
+		return model.Errorf(model.CodeDenied, "the password is not that of the backups in %s", p.Repository).
+			Try("use the password of the first backup there; --password-file comes before APPLIANCE_BACKUP_PASSWORD. If it is lost, nobody can read them: make new ones in an empty directory")
 	case errors.Is(err, restic.ErrLocked):
 		return model.Errorf(model.CodeConflict, "the backups in %s are in use", p.Repository).Because("%v", err).
 			Try("repeat the command when that is done or the lock has expired. Only if that process is gone for good and no other uses the repository: restic unlock --remove-all")
@@ -152,6 +162,9 @@ func (p Place) explain(err error) error {
 	case isFull(err) && errors.Is(err, restic.ErrNoLock):
 		return model.Errorf(model.CodeExhausted, "the disk of %s is full", p.Repository).Because("%v", err).
 			Try("delete other files there or enlarge the disk, and repeat the command: without a lock, no backup can be made or deleted. Earlier backups are complete")
+	case isFull(err) && p.keep == 1:
+		return model.Errorf(model.CodeExhausted, "the disk of %s is full", p.Repository).Because("%v", err).
+			Try("free some space there or enlarge the disk, and repeat the command. It needs room for two backups: the last complete one stays until there is a new one")
 	case isFull(err):
 		return model.Errorf(model.CodeExhausted, "the disk of %s is full", p.Repository).Because("%v", err).Try("free some space there, or have a lower --keep delete old backups, and repeat the command. Earlier backups are complete")
 	case errors.Is(err, fs.ErrNotExist) && overSSH:
@@ -166,6 +179,8 @@ func (p Place) explain(err error) error {
 		out = out.Try("see whether the server or its disk hangs, and whether the network to it carries large packets and at least 500 kbit/s; then repeat the command")
 	case errors.Is(err, restic.ErrOldLock) && !restic.Unreachable(err):
 		out = out.Try("let this account delete files there. If it shall only add files, use --keep 0, and delete the locks with another one: restic unlock")
+	case errors.Is(err, restic.ErrHostKey):
+		out = out.Try("compare that with the keys on the server (ssh-keygen -lf /etc/ssh/ssh_host_TYPE_key.pub): another machine may pose as it. Only if it is right, as root on this master: ssh-keygen -R HOST, with a port [HOST]:PORT, then log in once with ssh")
 	case errors.Is(err, restic.ErrNoSFTP):
 		out = out.Try("enable SFTP for that user on the server, and see that the user's shell prints nothing: ssh USER@HOST true")
 	case overSSH && restic.Unreachable(err):
@@ -176,12 +191,17 @@ func (p Place) explain(err error) error {
 		out = out.Try("if the server has a private CA, set AWS_CA_BUNDLE to the file with its certificate, where you set the credentials")
 	case restic.InternalError(err):
 		out = out.Try("see the log of the server, and whether its disk or the quota of the bucket is used up: --keep makes room only if the server says so")
+	case strings.HasPrefix(p.Repository, "s3:http://") && (restic.Unreachable(err) || strings.Contains(err.Error(), "HTTPS")):
+		out = out.Try("if the server has TLS on that port, write s3:https:// instead. Otherwise see whether the address is right and the server runs, and repeat the command")
 	case restic.Unreachable(err):
 		out = out.Try("see whether the address is right and the server runs, and repeat the command")
 	case strings.HasPrefix(p.Repository, s3):
 		out = out.Try("see whether the bucket exists, whether AWS_REGION is unset or that of the bucket, and whether the credentials are right, have not expired, and may list, read, write and delete in it")
 	case errors.As(err, &file) && strings.HasPrefix(file.Path, filepath.Clean(p.Repository)): // not one of the master's own
 		out = out.Try("see whether that is a directory in which root of this master may read and write, and whether its disk is mounted and not read-only")
+	}
+	if strings.HasPrefix(p.Repository, "s3://") {
+		out.Fix += ". After s3:// comes the server, not the bucket as in other programs: s3:https://HOST/BUCKET/PATH"
 	}
 	return out
 }

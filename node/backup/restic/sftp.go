@@ -99,6 +99,12 @@ func (l *LastWords) String() string { return strings.Join(strings.Fields(string(
 // ErrNoSFTP is for a server that accepts the login, but then does not speak SFTP.
 var ErrNoSFTP = errors.New("the login has worked, but SFTP has not started")
 
+// ErrHostKey is for a server whose key has changed.
+var ErrHostKey = errors.New("the host key of the server is not the known one")
+
+// keyFacts matches the new key and the place of the known one in the long warning of ssh.
+var keyFacts = regexp.MustCompile(`SHA256:[\w+/]+|Offending .*?:\d+`)
+
 func dialSSH(ctx context.Context, args []string) (*sshConn, error) {
 	c := &sshConn{cmd: exec.Command("ssh", args...)}
 	c.cmd.Stderr, c.cmd.WaitDelay = &c.said, time.Second
@@ -124,6 +130,8 @@ func dialSSH(ctx context.Context, args []string) (*sshConn, error) {
 		switch {
 		case strings.Contains(err.Error(), "packet too long"): // any text, read as a length
 			return nil, fmt.Errorf("%w: the server has sent text instead", ErrNoSFTP)
+		case strings.Contains(said, "has changed and you have requested strict checking"):
+			return nil, fmt.Errorf("%w: it has sent %s", ErrHostKey, strings.Join(keyFacts.FindAllString(said, 2), ". "))
 		case strings.Contains(said, "subsystem request failed"):
 			return nil, fmt.Errorf("%w: %s", ErrNoSFTP, said)
 		}
