@@ -5,16 +5,21 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"appliance/node/backup/restic"
 	"appliance/raft/model"
 )
 
+// envLine matches NAME=VALUE, perhaps with spaces, quotes and a comment. The parser of Compose would expand $ in a key, and
+// repeat keys in its errors.
+var envLine = regexp.MustCompile(`^(?:export\s+)?(\w+)\s*=(\s*".*?"|\s*'.*?'|.*?)(?:\s+#.*)?$`)
+
 // readS3Keys returns the credentials of S3 from a file with lines NAME=VALUE, or without one from the environment.
 // The names are those of other programs that use S3.
 func readS3Keys(file string) (*restic.S3Keys, error) {
-	get := os.Getenv
+	get, fix := os.Getenv, "use --env-file with a file that has both; sudo drops variables of your shell"
 	if file != "" {
 		raw, err := os.ReadFile(file)
 		if err != nil {
@@ -22,16 +27,17 @@ func readS3Keys(file string) (*restic.S3Keys, error) {
 		}
 		vars := map[string]string{}
 		for line := range strings.Lines(string(raw)) {
-			name, value, _ := strings.Cut(strings.TrimPrefix(strings.TrimSpace(line), "export "), "=")
-			vars[name] = strings.Trim(value, `"'`)
+			if m := envLine.FindStringSubmatch(strings.TrimSpace(line)); m != nil {
+				vars[m[1]] = strings.Trim(strings.TrimSpace(m[2]), `"'`)
+			}
 		}
 		get = func(name string) string { return vars[name] }
+		fix = "write both into " + file + ", each on a line as NAME=VALUE"
 	}
 	k := &restic.S3Keys{ID: get("AWS_ACCESS_KEY_ID"), Secret: get("AWS_SECRET_ACCESS_KEY"), Token: get("AWS_SESSION_TOKEN"),
 		Region: cmp.Or(get("AWS_REGION"), get("AWS_DEFAULT_REGION"))}
 	if k.ID == "" || k.Secret == "" {
-		return nil, model.Errorf(model.CodeInvalid, "the credentials of S3 are missing").Because("AWS_ACCESS_KEY_ID or AWS_SECRET_ACCESS_KEY is not set").
-			Try("use --env-file with a file that has both; sudo drops variables of your shell")
+		return nil, model.Errorf(model.CodeInvalid, "the credentials of S3 are missing").Because("AWS_ACCESS_KEY_ID or AWS_SECRET_ACCESS_KEY is not set").Try("%s", fix)
 	}
 	if name := get("AWS_CA_BUNDLE"); name != "" {
 		raw, err := os.ReadFile(name)
@@ -50,5 +56,5 @@ func s3File(k *restic.S3Keys) string {
 	if k == nil {
 		return ""
 	}
-	return fmt.Sprintf("AWS_ACCESS_KEY_ID=%s\nAWS_SECRET_ACCESS_KEY=%s\nAWS_SESSION_TOKEN=%s\nAWS_REGION=%s\nAWS_CA_BUNDLE=%s\n", k.ID, k.Secret, k.Token, k.Region, k.CAFile)
+	return fmt.Sprintf("AWS_ACCESS_KEY_ID='%s'\nAWS_SECRET_ACCESS_KEY='%s'\nAWS_SESSION_TOKEN='%s'\nAWS_REGION='%s'\nAWS_CA_BUNDLE='%s'\n", k.ID, k.Secret, k.Token, k.Region, k.CAFile)
 }

@@ -153,3 +153,23 @@ func TestDefaultTimeComesEachNight(t *testing.T) {
 		}
 	}
 }
+
+func TestLinesOfAnEnvFile(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "env")
+	for rest, want := range map[string]string{
+		" = a": "a", "=a # old": "a", "=a\t#old\r": "a", `= "a" # the "old" one`: "a", "='a #b' # old": "a #b", "=a#b": "a#b", `=$a\n=`: `$a\n=`,
+		"= # none": "", ": hunter2": "",
+	} {
+		text := "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY" + rest + "\n#AWS_SECRET_ACCESS_KEY=older\n"
+		for range 2 { // then as a schedule stores it
+			if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			got, err := readS3Keys(file)
+			if said := fmt.Sprint(err); want == "" && (!strings.Contains(said, file) || strings.Contains(said, "hunter2")) || want != "" && (err != nil || got.Secret != want) {
+				t.Errorf("%q: %+v, %v", text, got, err)
+			}
+			text = s3File(got)
+		}
+	}
+}
