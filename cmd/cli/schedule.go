@@ -15,6 +15,7 @@ import (
 
 	"appliance/cmd/cli/ui"
 	"appliance/node/api"
+	"appliance/node/backup"
 	"appliance/raft/durable"
 	"appliance/raft/model"
 
@@ -122,7 +123,7 @@ lost or leaves, run the command on another.`,
 
 // checkSchedule refuses what cannot be in a unit. It returns the longest time between two backups.
 func checkSchedule(where, at string, keep int) (every time.Duration, err error) {
-	if strings.ContainsAny(where, " \t\n\"'\\%$") {
+	if strings.ContainsAny(where, " \t\n\"'\\$") || strings.Contains(where, "%") && !backup.IsAddress(where) { // an address may need %40
 		return 0, model.Errorf(model.CodeInvalid, "%q cannot be the place of scheduled backups", where).Because("it has spaces or special characters").Try("use another one")
 	}
 	if keep < 0 {
@@ -170,7 +171,7 @@ func writeSchedule(ctx context.Context, req api.BackupRequest, at string) error 
 }
 
 func backupServiceUnit(self, where string, keep int) string {
-	return fmt.Sprintf(backupService, self, keep, backupSecret, backupEnv, where)
+	return fmt.Sprintf(backupService, self, keep, backupSecret, backupEnv, strings.ReplaceAll(where, "%", "%%"))
 }
 
 // isScheduled reports whether this machine has a timer for a repository. If that is missing, its disk may not be mounted.
@@ -182,7 +183,8 @@ func isScheduled(where string) bool {
 func namesRepository(unit, where string) bool {
 	_, command, _ := strings.Cut(unit, "\nExecStart=")
 	command, _, _ = strings.Cut(command, "\n")
-	return strings.HasSuffix(command, " "+where)
+	_, last, _ := strings.CutLast(command, " ")
+	return backup.SameRepository(strings.ReplaceAll(last, "%%", "%"), where)
 }
 
 func unitPath(kind string) string { return unitDir + "/" + backupUnit + kind }

@@ -35,6 +35,7 @@ func TestBackupUnits(t *testing.T) {
 		{"/mnt/backup", "hourly", 0, true},
 		{"/mnt/backup", "Mon..Fri 22:00", 1, true},
 		{"s3:https://host:9000/bucket/path", "weekly", 1, true},
+		{"s3:https://host:9000/bucket/a%40b%2F%3F", "weekly", 1, true},
 		{"sftp:me@host:/backup", "weekly", 1, true},
 		{"/mnt/backup", "sometimes", 1, false},
 		{"/mnt/backup", "2020-01-01", 1, false},
@@ -150,6 +151,30 @@ func TestDefaultTimeComesEachNight(t *testing.T) {
 	for _, zone := range []string{"Europe/London", "Europe/Berlin", "Europe/Helsinki", "America/New_York", "America/Santiago", "Pacific/Chatham"} {
 		if every, err := checkSchedule("/mnt/backup", at+" "+zone, 1); err != nil || every > 25*time.Hour {
 			t.Errorf("%s in %s: up to %s between two, %v", at, zone, every, err)
+		}
+	}
+}
+
+func TestScheduleIsFoundHoweverItsRepositoryIsWritten(t *testing.T) {
+	places := [][]string{
+		{"s3:https://host/bucket/c", "s3:https://host/bucket/c/", "s3:host/bucket//c", "s3://host/bucket/%63"},
+		{"s3:https://host/bucket"},
+		{"s3:https://other/bucket/c"},
+		{"s3:https://host:9000/bucket/a%40b"},
+		{"sftp:me@host:/b", "sftp:me@host:/b/", "sftp://me@host//b"},
+		{"sftp:me@host:b", "sftp:me@host:./b/", "sftp://me@host/b"},
+		{"sftp://me@host:2222/b"},
+		{"/b"},
+	}
+	for i, spellings := range places {
+		for _, scheduled := range spellings {
+			for j, others := range places {
+				for _, where := range others {
+					if namesRepository(backupServiceUnit("appliance", scheduled, 1), where) != (i == j) {
+						t.Errorf("the unit for %s is for %s: %v", scheduled, where, i != j)
+					}
+				}
+			}
 		}
 	}
 }

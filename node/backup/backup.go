@@ -337,6 +337,11 @@ func (s *Service) record(ctx context.Context, c *command.RecordBackup) {
 	if command.Level(c) > command.ClusterLevel(s.Store.Snapshot()) {
 		return
 	}
+	for cluster := range state.Clusters.All(s.Store.Snapshot()) {
+		if SameRepository(cluster.Scheduled.Where, c.Where) {
+			c.Where = cluster.Scheduled.Where // the command compares them as text
+		}
+	}
 	ctx, cancel := context.WithTimeout(ctx, recordTime)
 	defer cancel()
 	if _, err := command.Do(ctx, s.Proposer, c); err != nil {

@@ -1084,3 +1084,13 @@ func TestMissingMastersAreNoFaultOfTheRepository(t *testing.T) {
 		}
 	}
 }
+
+// A backup by hand ends the doctor's warning about the schedule, however its repository is written.
+func TestScheduledRepositoryIsRecognized(t *testing.T) {
+	m, dir := newMaster(t, "m"), t.TempDir()
+	m.Must(&command.ExpectBackups{Every: model.Duration(time.Hour), Where: dir})
+	m.create(t, Place{Repository: dir + "/", Password: "correct horse"}, 0)
+	if c := slices.Collect(state.Clusters.All(m.Cluster.Store.Snapshot()))[0]; c.Scheduled.At.IsZero() {
+		t.Errorf("%+v", c.Scheduled)
+	}
+}

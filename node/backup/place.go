@@ -40,6 +40,13 @@ func CheckRepository(repository string) error {
 	return err
 }
 
+// SameRepository reports whether both are ways to write one repository, such as with and without a slash at the end.
+func SameRepository(a, b string) bool {
+	first, err := identify(a)
+	second, _ := identify(b)
+	return err == nil && first == second
+}
+
 // identify returns the same text for all ways to write a repository.
 func identify(repository string) (string, error) {
 	if filepath.IsAbs(repository) {
