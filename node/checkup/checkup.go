@@ -101,7 +101,7 @@ func (c *Service) Checkup(ctx context.Context) doctor.Report {
 		})
 	}
 	wg.Wait()
-	own, shared := c.Watchdogs.Findings() // only now: ask relies on those that have appeared while it waited
+	own, shared := c.current() // only now: ask relies on those that have appeared while it waited
 	out.Findings = slices.Insert(out.Findings, 0, append(shared, own...)...)
 	for i, f := range out.Findings {
 		out.Findings[i] = f.Explained(signs[f.Subject])
@@ -110,6 +110,22 @@ func (c *Service) Checkup(ctx context.Context) doctor.Report {
 	out.Findings = doctor.Join(doctor.Roots(out.Findings, c.Members.MasterNames()))
 	doctor.Sort(out.Findings)
 	return out
+}
+
+// current returns the findings of the watchdogs, but that of backups from the state as it is now: people ask right after a
+// backup, and the board closes a finding only 10 s later.
+func (c *Service) current() (own, shared []doctor.Finding) {
+	own, shared = c.Watchdogs.Findings()
+	var since time.Time
+	if i := slices.IndexFunc(shared, func(f doctor.Finding) bool { return f.Code == doctor.OldBackup }); i >= 0 {
+		since = shared[i].Since
+		shared = slices.Delete(shared, i, i+1)
+	}
+	for _, f := range c.backup(c.Store.Snapshot()).Findings(time.Now()) {
+		f.Since = since
+		shared = append(shared, f)
+	}
+	return own, shared
 }
 
 // ask requests a node's own findings. If it does not answer, that is a finding, unless
@@ -186,7 +202,7 @@ func withoutStale(alerts, shared []doctor.Finding) []doctor.Finding {
 // Findings returns what this node knows without asking: its own findings, those of the
 // cluster, and the titles of those of other nodes.
 func (c *Service) Findings() []doctor.Finding {
-	own, shared := c.Watchdogs.Findings()
+	own, shared := c.current()
 	out := append(shared, own...)
 	snap := c.Store.Snapshot()
 	out = append(out, statecheck.Findings(snap)...)

@@ -40,3 +40,23 @@ func TestCheckupHasFindingsThatAppearWhileItAsks(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+// People ask the doctor right after a backup. The board is examined only now and then, and closes findings late.
+func TestFindingOfBackupsIsCurrent(t *testing.T) {
+	c, log := commandtest.New(), slog.New(slog.DiscardHandler)
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}})
+	s := &Service{ID: "1", Name: "mm1", Store: c.Store, Watchdogs: health.NewWatchdogs(log), Members: membership.New(config.Config{Data: t.TempDir()}, c.Store, log)}
+	s.Watchdogs.DiskHangs = func() bool { return false }
+	for _, failed := range []string{"no login", "the disk is full", ""} {
+		c.Must(&command.RecordBackup{At: time.Now(), Where: "/mnt/backup", Failed: failed})
+		for _, found := range [][]doctor.Finding{s.Checkup(t.Context()).Findings, s.Findings()} {
+			why := ""
+			for _, f := range found {
+				why += f.Why
+			}
+			if why != failed {
+				t.Errorf("%v, want %q", found, failed)
+			}
+		}
+	}
+}

@@ -93,7 +93,7 @@ func (c *Service) Sample(s *doctor.Sample, leader string, voters []string) {
 	if n := present(snap, leader); n != nil {
 		s.Leader = n.Name
 	}
-	s.Volumes, s.Backup = c.volumes(snap)
+	s.Volumes, s.Backup = c.volumes(snap), c.backup(snap)
 	s.LostLocal = lostVolumes(snap)
 	faults := c.faults(s.Now)
 	c.Cuts.note(faults, roles{leader: leader, voters: voters, answers: c.Members.Answers, master: func(id string) bool {
@@ -185,16 +185,22 @@ func present(snap *state.Snapshot, id string) *model.Node {
 	return nil
 }
 
-func (c *Service) volumes(snap *state.Snapshot) (out []doctor.Volume, b doctor.Backup) {
-	_, possible := c.Members.CountMasters()
+func (c *Service) backup(snap *state.Snapshot) doctor.Backup {
 	cluster := c.Members.Cluster()
-	b = doctor.Backup{At: cluster.BackedUp, Every: cluster.BackupEvery.D(), Failed: cluster.BackupFailed, Scheduled: cluster.Scheduled}
+	b := doctor.Backup{At: cluster.BackedUp, Every: cluster.BackupEvery.D(), Failed: cluster.BackupFailed, Scheduled: cluster.Scheduled}
 	for row := range state.Volumes.All(snap) {
-		if row.Local { // neither copies nor backups are expected
-			continue
-		}
-		if b.Since.IsZero() || row.CreatedAt.Before(b.Since) {
+		if !row.Local && (b.Since.IsZero() || row.CreatedAt.Before(b.Since)) {
 			b.Since = row.CreatedAt
+		}
+	}
+	return b
+}
+
+func (c *Service) volumes(snap *state.Snapshot) (out []doctor.Volume) {
+	_, possible := c.Members.CountMasters()
+	for row := range state.Volumes.All(snap) {
+		if row.Local { // no copies are expected
+			continue
 		}
 		v := doctor.Volume{Name: row.Name, Possible: possible, Wanted: len(row.Members), Dir: "volumes/" + row.Identity()}
 		primary := present(snap, row.Primary)
@@ -214,7 +220,7 @@ func (c *Service) volumes(snap *state.Snapshot) (out []doctor.Volume, b doctor.B
 		}
 		out = append(out, v)
 	}
-	return out, b
+	return out
 }
 
 // lostVolumes returns the local volumes whose node was removed.

@@ -263,12 +263,15 @@ func some(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-func checkBackup(s *Sample, _ Previous) []Finding {
-	if out := judgeBackup(s.Backup, s.Now); out != nil || s.Backup.Scheduled.Where == "" {
+func checkBackup(s *Sample, _ Previous) []Finding { return s.Backup.Findings(s.Now) }
+
+// Findings returns what is wrong with the backups. All have the code OldBackup.
+func (b Backup) Findings(now time.Time) []Finding {
+	if out := judgeBackup(b, now); out != nil || b.Scheduled.Where == "" {
 		return out
 	}
-	own := s.Backup.Scheduled
-	out := judgeBackup(Backup{At: own.At, Every: s.Backup.Every, Failed: own.Failed}, s.Now)
+	own := b.Scheduled
+	out := judgeBackup(Backup{At: own.At, Every: b.Every, Failed: own.Failed}, now)
 	for i := range out {
 		out[i].What = "in " + own.Where + ", " + out[i].What
 		out[i].Fix = strings.ReplaceAll(out[i].Fix, "REPOSITORY", own.Where)
