@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"appliance/cmd/cli/ui"
 	"appliance/node/shell"
 	"appliance/raft/model"
 )
@@ -51,17 +52,25 @@ permission as "appliance exec".`,
 				if err != nil {
 					return err
 				}
-				return copyOut(cmd.Context(), client.actionsIn(task), source, args[1], shell.Belonging(-1, -1))
+				return a.copied(copyOut(cmd.Context(), client.actionsIn(task), source, args[1], shell.Belonging(-1, -1)))
 			}
 			task, err := instanceOf(cmd.Context(), client, to, env)
 			if err != nil {
 				return err
 			}
-			return copyIn(cmd.Context(), client.actionsIn(task), args[0], target)
+			return a.copied(copyIn(cmd.Context(), client.actionsIn(task), args[0], target))
 		},
 	}
 	cmd.Flags().StringVarP(&env, "env", "e", "", "environment of the app")
 	return cmd
+}
+
+// copied ends a copy. Like cp(1) it prints nothing, but --json always has a document.
+func (a *app) copied(err error) error {
+	if err != nil {
+		return err
+	}
+	return a.show(struct{}{}, func(*ui.Printer) {})
 }
 
 // inInstance splits NAME:PATH; without a path it is the root. A local file whose name has a colon is written ./NAME, as for scp.

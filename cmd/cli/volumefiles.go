@@ -96,9 +96,9 @@ directory leaves them out, and the exit code is 1.`,
 				return model.Errorf(model.CodeInvalid, "either the source or the destination must be in a volume").
 					Try("name it as in: appliance volumes cp uploads:/2026 backup")
 			case in && args[0] == "-":
-				return client.actionsOn(to)(cmd.Context(), shell.ActionUnpack, target, shell.Streams{In: os.Stdin, Out: io.Discard, Err: io.Discard})
+				return a.copied(client.actionsOn(to)(cmd.Context(), shell.ActionUnpack, target, shell.Streams{In: os.Stdin, Out: io.Discard, Err: io.Discard}))
 			case in:
-				return copyIn(cmd.Context(), client.actionsOn(to), args[0], target)
+				return a.copied(copyIn(cmd.Context(), client.actionsOn(to), args[0], target))
 			case args[1] == "-":
 				return client.actionsOn(from)(cmd.Context(), shell.ActionPack, source, shell.Streams{Out: a.out, Err: io.Discard})
 			}
@@ -106,7 +106,7 @@ directory leaves them out, and the exit code is 1.`,
 			if os.Geteuid() != 0 {
 				owner = shell.Belonging(-1, -1)
 			}
-			return copyOut(cmd.Context(), client.actionsOn(from), source, args[1], owner)
+			return a.copied(copyOut(cmd.Context(), client.actionsOn(from), source, args[1], owner))
 		},
 	}
 }
