@@ -9,11 +9,14 @@ import (
 	"os/exec"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"appliance/nfs/proto"
 )
 
 // TestHosts tests what programs on several hosts rely on when they use the same files; a and b are mounts of two.
@@ -84,6 +87,57 @@ func TestKilledServerKeepsLocks(t *testing.T) {
 		soon(t, kind, func() error { return lockAs(kind, fb) })
 		_, err = fb.WriteString(kind)
 		must(t, errors.Join(err, fb.Sync(), fb.Close()))
+	}
+}
+
+// The server has created a file, and crashes before its reply arrives. By then another host has written to the file.
+func TestKilledServerDoesNotRepeatAnOpen(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
+	v := newVolume(t)
+	b, s := v.mount(2), v.spec(1)
+	opened := []byte{0, 0, 0, proto.OpPutfh, 0, 0, 0, 0, 0, 0, 0, proto.OpOpen, 0, 0, 0, 0}
+	var lose atomic.Bool
+	held, crashed := make(chan struct{}, 1), make(chan struct{}, 1)
+	defer close(crashed)
+	s.Endpoint = relayTo(t, s.Endpoint, func(replies []byte) bool {
+		if !bytes.Contains(replies, opened) || !lose.Swap(false) {
+			return true
+		}
+		held <- struct{}{}
+		<-crashed
+		return false
+	})
+	must(t, Mount(t.Context(), s))
+	v.unmountLater(s)
+	must(t, os.Mkdir(b+"/d", 0o777))
+	openBoth(t, s.Target, b) // so that neither has the volume for itself
+	for name, flag := range map[string]int{"/d/truncated": os.O_TRUNC, "/d/exclusive": os.O_EXCL} {
+		lose.Store(true)
+		done := make(chan error, 1)
+		go func() {
+			f, err := os.OpenFile(s.Target+name, os.O_CREATE|os.O_WRONLY|flag, 0o644)
+			if err == nil {
+				_, err = f.WriteAt([]byte("A"), 0)
+				err = errors.Join(err, f.Sync(), f.Close())
+			}
+			done <- err
+		}()
+		select {
+		case <-held:
+		case err := <-done:
+			t.Fatal("the open had no reply to lose:", err)
+		}
+		f, err := os.OpenFile(b+name, os.O_WRONLY, 0)
+		must(t, err)
+		_, err = f.WriteString("abc")
+		must(t, errors.Join(err, f.Sync(), f.Close(), os.Chtimes(b+name, time.Unix(1, 0), time.Time{})))
+		v.kill()
+		v.start()
+		crashed <- struct{}{}
+		must(t, <-done)
+		wantContent(t, b+name, "Abc")
 	}
 }
 

@@ -92,7 +92,17 @@ func TestSaveDoesNotWaitForLaterChanges(t *testing.T) {
 
 // lateReplies returns the socket of a relay to an endpoint. While late is set, it keeps replies back for longer than saveTry.
 func lateReplies(t *testing.T, endpoint string, late *atomic.Bool) string {
-	ln, err := net.Listen("unix", endpoint+".late")
+	return relayTo(t, endpoint, func([]byte) bool {
+		if late.Load() {
+			time.Sleep(saveTry + 50*time.Millisecond)
+		}
+		return true
+	})
+}
+
+// relayTo returns the socket of a relay to an endpoint. It ends a connection instead of passing on replies for which pass is false.
+func relayTo(t *testing.T, endpoint string, pass func(replies []byte) bool) string {
+	ln, err := net.Listen("unix", endpoint+".relay")
 	must(t, err)
 	var relays sync.WaitGroup
 	t.Cleanup(func() { ln.Close(); relays.Wait() })
@@ -107,10 +117,7 @@ func lateReplies(t *testing.T, endpoint string, late *atomic.Bool) string {
 			relays.Go(func() {
 				defer near.Close()
 				buf := make([]byte, 1<<20)
-				for n, err := far.Read(buf); err == nil; n, err = far.Read(buf) {
-					if late.Load() {
-						time.Sleep(saveTry + 50*time.Millisecond)
-					}
+				for n, err := far.Read(buf); err == nil && pass(buf[:n]); n, err = far.Read(buf) {
 					near.Write(buf[:n])
 				}
 			})

@@ -107,7 +107,7 @@ func opOpen(c *compound) proto.Status {
 	if st := c.truncateOnOpen(file, a, created); st != proto.OK {
 		return st
 	}
-	return c.opened(a, file.Ino, sid, before)
+	return c.opened(a, file.Ino, sid, before, max(before, c.wait))
 }
 
 // openAgain answers the retry of an OPEN that has created or truncated a file in a session that has ended. The stateid is as
@@ -122,13 +122,13 @@ func (c *compound) openAgain(a openArgs) proto.Status {
 	if c.waitFor(file.Settled); err != nil {
 		return c.fail(err)
 	}
-	return c.opened(a, ino, c.x.stateid(0, 1), 0)
+	return c.opened(a, ino, c.x.stateid(0, 1), 0, file.Change) // if the directory seems unchanged, Linux truncates the file itself
 }
 
-// opened encodes the result of an OPEN, and makes its file the current one. before is the change attribute of the directory.
-func (c *compound) opened(a openArgs, ino store.Ino, sid proto.Stateid, before uint64) proto.Status {
+// opened encodes the result of an OPEN, and makes its file the current one. before and after are the directory's change attribute.
+func (c *compound) opened(a openArgs, ino store.Ino, sid proto.Stateid, before, after uint64) proto.Status {
 	sid.Encode(c.e)
-	c.changeInfo(before, max(before, c.wait))
+	c.changeInfo(before, after)
 	c.e.U32(proto.ResultLocktypePosix | proto.ResultPreserveUnlink)
 	if a.how >= proto.Exclusive {
 		a.set.Mask.Set(proto.AttrAtime) // see repeats

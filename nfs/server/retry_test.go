@@ -188,6 +188,29 @@ func TestRetryOfAnOpen(t *testing.T) {
 	}
 }
 
+// Linux truncates the file by itself unless the directory has changed. A checkpoint drops what tells that in other replies.
+func TestRetryOfAnOpenReportsAChangedDirectory(t *testing.T) {
+	dir := t.TempDir()
+	w := newWire(t, dir)
+	w.join("a")
+	open := w.request(2, 2, func(e *xdr.Encoder) {
+		beginOpen(e, proto.AccessWrite)
+		e.U32(proto.Unchecked)
+		proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}.Encode(e)
+		e.U32(proto.ClaimNull)
+		e.String("f")
+	})
+	for range 2 {
+		st, d := w.raw(open)
+		d.Fixed(3*8 + 36 + 16 + 4) // three operations with their status, the result of SEQUENCE, the stateid and the flag of change_info4
+		if before, after := d.U64(), d.U64(); st != proto.OK || before == after {
+			t.Fatalf("%v, from %d to %d", st, before, after)
+		}
+		must(t, w.s.Close())
+		w = newWire(t, dir)
+	}
+}
+
 // The file is gone with the session of its creator, who gets a new one instead of I/O errors.
 func TestRetryOfAnOpenWhoseFileIsGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 
 // wire sends single COMPOUNDs to an export, to test requests that a correct client never sends.
 type wire struct {
+	s    *Server
 	t    testing.TB
 	x    *export
 	sess proto.SessionID
@@ -49,7 +50,7 @@ func newWire(t testing.TB, dir string) *wire {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &wire{t: t, x: x}
+	return &wire{t: t, s: s, x: x}
 }
 
 // record builds a COMPOUND without SEQUENCE.
