@@ -20,7 +20,7 @@ const (
 
 // Probe makes a durable write to the disk, if this node has used it for volumes, and returns when that has ended. So Err knows
 // of a disk that hangs, wherever requests wait for it. Their own time would not tell: a good disk may need long to truncate
-// a large file. It also does until a fault that Free has found is over.
+// a large file. After Free has found a fault, an unused disk is probed, too.
 func (s *Server) Probe() {
 	s.mu.Lock()
 	unused := len(s.places) == 0
@@ -30,9 +30,13 @@ func (s *Server) Probe() {
 	}
 }
 
-func (s *Server) probe() {
-	s.oneProbe.Lock()
-	defer s.oneProbe.Unlock()
+// probe returns at the end of a write to the disk, and whether others have waited for the same one.
+func (s *Server) probe() (shared bool) {
+	_, _, shared = s.probes.Do("", func() (any, error) { s.writeProbe(); return nil, nil })
+	return shared
+}
+
+func (s *Server) writeProbe() {
 	now := time.Now()
 	s.probing.Store(&now)
 	defer s.probing.Store(nil)
@@ -47,10 +51,10 @@ func (s *Server) probe() {
 	s.probed.Store(&err)
 }
 
-// Free returns how many bytes a new volume could use. It fails if the disk could not serve one. It waits for a durable
-// write, so a slow disk is late, unless that is known to hang.
+// Free returns how many bytes a new volume could use. It fails if the disk could not serve one. It waits for a whole
+// durable write, unless the disk is known to hang: a caller with a time limit so avoids slow disks.
 func (s *Server) Free() (uint64, error) {
-	if hung(s.probeTakes()) == nil {
+	if hung(s.probeTakes()) == nil && s.probe() { // that one may have begun long ago
 		s.probe()
 	}
 	if err := s.unfit(); err != nil {
@@ -88,7 +92,7 @@ func (s *Server) DiskFault() error {
 	return nil
 }
 
-// probeTakes returns for how long Probe has been running.
+// probeTakes returns for how long a probe has been running.
 func (s *Server) probeTakes() time.Duration {
 	if since := s.probing.Load(); since != nil {
 		return time.Since(*since)

@@ -100,9 +100,9 @@ type Server struct {
 	closed atomic.Bool // no volume or copy is opened any more
 
 	positions singleflight.Group        // by volume
-	oneProbe  sync.Mutex                // held during the write of a probe
-	probing   atomic.Pointer[time.Time] // since when the disk has not answered Probe; nil: it has
-	probed    atomic.Pointer[error]     // the last result of Probe
+	probes    singleflight.Group        // one at a time
+	probing   atomic.Pointer[time.Time] // since when the disk has not answered a probe; nil: it has
+	probed    atomic.Pointer[error]     // the result of the last one
 }
 
 var volumeName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,127}$`)

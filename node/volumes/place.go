@@ -112,10 +112,11 @@ func (v *Service) spaceOn(ctx context.Context, node, identity string) (free uint
 
 // ServeSpace responds with the number of bytes that a volume could still use if this master served it; without an id, a new one.
 func (v *Service) ServeSpace(w http.ResponseWriter, r *http.Request) {
-	free, err := v.server.Free()
-	if id := r.URL.Query().Get("id"); err == nil && id != "" {
-		free, err = v.server.FreeFor(id)
+	ask := v.server.Free
+	if id := r.URL.Query().Get("id"); id != "" {
+		ask = func() (uint64, error) { return v.server.FreeFor(id) }
 	}
+	free, err := ask()
 	if v.leaving.Load() {
 		err = errLeaving
 	}
