@@ -19,6 +19,9 @@ func TestNoPasswordPassesAsPartOfAnAddress(t *testing.T) {
 		for _, user := range []string{"me", "", "first.last", "me@corp", "team/me"} {
 			for _, before := range parts {
 				for _, after := range parts {
+					if before == "1234/" && strings.ContainsAny(user, ".@") && !strings.HasPrefix(form, "sftp:%s") {
+						continue // that is HOST:PORT/PATH, see TestSpecialCharactersInAddresses
+					}
 					address := fmt.Sprintf(form, user+":"+before+"hunter2"+after+"x")
 					if _, err := (Place{Repository: address, S3: keys}).storage(quiet); err == nil || strings.Contains(err.Error(), "hunter2") {
 						if passed++; passed == 1 {
@@ -43,6 +46,8 @@ func TestSpecialCharactersInAddresses(t *testing.T) {
 		"sftp:host:/pool/@backup/b":                 "",
 		"sftp://me@host:2222//dir@2":                "",
 		"sftp://me@[::1]:2222//dir@2/b":             "",
+		"sftp://me@host:2222//home/me@corp/b":       "",
+		"s3:https://host.lan:9000/bucket/a@b/c":     "",
 		"sftp://host/a%40b:c":                       "",
 		"s3:https://host:9000/bucket/a@b/c":         "%40",
 		"s3:http://id:1234/secret@host":             "%40",

@@ -14,8 +14,8 @@ var (
 	// urlPassword matches USER:PASSWORD@HOST after the scheme of a URL. If USER has an @ itself, it is more like USER@HOST:PORT,
 	// so a path must follow.
 	urlPassword = regexp.MustCompile(`(?s)^[^:@]*:.*@.|:.*@[^/]+/`)
-	// urlWithIP matches a beginning that cannot be read so: an IP address is not the name of a user.
-	urlWithIP = regexp.MustCompile(`^([^:/]*@)?((\d+\.){3}\d+|\[[^/@\]]*\])(:\d+)?/`)
+	// urlWithHost matches a beginning that is hardly meant so: an IP address, or a port after a name with a dot or a user.
+	urlWithHost = regexp.MustCompile(`^([^:/]*@)?((\d+\.){3}\d+|\[[^/@\]]*\])(:\d+)?/|^[^:/]*[.@][^:/]*:\d+/`)
 	// sshPassword matches sftp:USER:PASSWORD@HOST:PATH, and the same with a slash for the last colon.
 	sshPassword = regexp.MustCompile(`(?s)^sftp:([^:]*:.*@[^/]*:|[^:@]*:[^/]*@.*/)`)
 
@@ -25,7 +25,7 @@ var (
 
 // parseURL parses the URL in an address. Its errors have no part of that.
 func parseURL(text string) (*url.URL, error) {
-	if _, rest, _ := strings.Cut(text, "://"); urlPassword.MatchString(rest) && !urlWithIP.MatchString(rest) {
+	if _, rest, _ := strings.Cut(text, "://"); urlPassword.MatchString(rest) && !urlWithHost.MatchString(rest) {
 		return nil, errLogin
 	}
 	if strings.ContainsAny(text, "#?") {
