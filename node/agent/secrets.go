@@ -106,7 +106,7 @@ func createMountPoints(dir string, spec *model.AppSpec) {
 		}
 		if at = filepath.Join(dir, name); file {
 			_ = os.MkdirAll(filepath.Dir(at), 0o755)
-			_ = unix.Mknod(at, unix.S_IFREG, 0)
+			_ = unix.Mknod(at, unix.S_IFREG|0o444, 0)
 		} else {
 			_ = os.MkdirAll(at, 0o755)
 		}

@@ -1,9 +1,11 @@
 package checkup
 
 import (
+	"context"
 	"io"
 	"log/slog"
 	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -46,13 +48,22 @@ func TestFindingOfBackupsIsCurrent(t *testing.T) {
 	c, log := commandtest.New(), slog.New(slog.DiscardHandler)
 	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Name: "house", Level: command.Speaks}})
 	s := &Service{ID: "1", Name: "mm1", Store: c.Store, Watchdogs: health.NewWatchdogs(log), Members: membership.New(config.Config{Data: t.TempDir()}, c.Store, log)}
-	s.Watchdogs.DiskHangs = func() bool { return false }
+	s.Watchdogs.Unfit, s.Watchdogs.Leads = func(string, bool) {}, func() bool { return false }
+	once, stop := context.WithCancel(t.Context())
+	s.Watchdogs.Read = func(sample *doctor.Sample, _ bool) { sample.Backup = s.backup(c.Store.Snapshot()); stop() }
+	c.Must(&command.RecordBackup{At: time.Now(), Where: "/mnt/backup", Failed: "what the board has"})
+	_ = s.Watchdogs.Run(once) // never fails
+	if _, shared := s.Watchdogs.Findings(); !slices.ContainsFunc(shared, func(f doctor.Finding) bool { return f.Code == doctor.OldBackup }) {
+		t.Fatal("the board has only", shared)
+	}
 	for _, failed := range []string{"no login", "the disk is full", ""} {
 		c.Must(&command.RecordBackup{At: time.Now(), Where: "/mnt/backup", Failed: failed})
 		for _, found := range [][]doctor.Finding{s.Checkup(t.Context()).Findings, s.Findings()} {
 			why := ""
 			for _, f := range found {
-				why += f.Why
+				if f.Code == doctor.OldBackup {
+					why += f.Why
+				}
 			}
 			if why != failed {
 				t.Errorf("%v, want %q", found, failed)
