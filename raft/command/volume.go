@@ -210,8 +210,11 @@ func NewDeleteVolume(s *state.Snapshot, v *model.Volume, at time.Time) *DeleteVo
 	return &DeleteVolume{Name: v.Name, Identity: expectedIdentity(s, v, levelExpectedIdentity), At: at}
 }
 
-// levelLostLocal is the protocol level from which on a local volume can be removed while tasks wait for its node.
-const levelLostLocal = 7
+// From these protocol levels on, a local volume can be removed while tasks wait for its node, if that was removed or is drained.
+const (
+	levelLostLocal    = 7
+	levelDrainedLocal = 15
+)
 
 // CheckUnmounted returns an error if a live task mounts the volume, see Mounting.
 func CheckUnmounted(s *state.Snapshot, volume string) *model.Error {
@@ -221,23 +224,26 @@ func CheckUnmounted(s *state.Snapshot, volume string) *model.Error {
 	}
 	err := model.Errorf(model.CodeConflict, "volume %s is in use", volume)
 	if i := slices.IndexFunc(tasks, func(t *model.Task) bool { return !Leaving(s, t) }); i >= 0 {
-		if n := downNodeOf(s, volume); n != nil { // to stop the app would stop its other instances, too
+		n, _ := nodeOfLocal(s, volume)
+		if n != nil && n.Status == model.NodeDown { // to stop the app would stop its other instances, too
 			return err.Because("task %s waits for it, on node %s, which is down", tasks[i].ID, n.Name).
 				Try("bring that node back; if its disk is lost, remove it first: appliance nodes rm %s", n.Name)
 		}
-		return err.Because("task %s mounts it", tasks[i].ID).Try("stop the app first; to keep its releases: appliance scale %s 0", tasks[i].App)
+		fix := "stop the app first; to keep its releases: appliance scale " + tasks[i].App + " 0"
+		if app := state.Apps.Get(s, tasks[i].App); n != nil && app != nil && app.Instances > 1 && ClusterLevel(s) >= levelDrainedLocal {
+			fix = "to keep the other instances running, wait until this one has stopped after: appliance drain " + n.Name + "; or " + fix
+		}
+		return err.Because("task %s mounts it", tasks[i].ID).Try("%s", fix)
 	}
 	return err.Because("task %s mounts it, and is still stopping", tasks[0].ID).Try("try again when it has ended")
 }
 
-// downNodeOf returns the node of a local volume if that is down; otherwise nil.
-func downNodeOf(s *state.Snapshot, volume string) *model.Node {
+// nodeOfLocal returns whether a volume is local, and then its node; nil if that was removed.
+func nodeOfLocal(s *state.Snapshot, volume string) (n *model.Node, local bool) {
 	if v := state.Volumes.Get(s, volume); v != nil && v.Local {
-		if n := state.Nodes.Get(s, v.Primary); n != nil && n.Status == model.NodeDown {
-			return n
-		}
+		return state.Nodes.Get(s, v.Primary), true
 	}
-	return nil
+	return nil, false
 }
 
 // Leaving reports whether a task is stopping because its app was deleted or has no instances. Other tasks that stop may get
@@ -248,15 +254,14 @@ func Leaving(s *state.Snapshot, t *model.Task) bool {
 }
 
 // Mounting returns the live tasks that mount a volume. Tasks that wait for the node of a local volume do not count
-// if it was removed: they get an empty volume, while the other instances of their app keep running.
+// if it was removed or is drained: they get an empty volume, while the other instances of their app keep running.
 func Mounting(s *state.Snapshot, volume string) (out []*model.Task) {
-	lost := false
-	if v := state.Volumes.Get(s, volume); v != nil && v.Local && ClusterLevel(s) >= levelLostLocal {
-		n := state.Nodes.Get(s, v.Primary)
-		lost = n == nil || n.Status == model.NodeLeft
+	givenUp := false
+	if n, local := nodeOfLocal(s, volume); local && ClusterLevel(s) >= levelLostLocal {
+		givenUp = n == nil || n.Status == model.NodeLeft || n.Drain && n.Status == model.NodeReady && ClusterLevel(s) >= levelDrainedLocal
 	}
 	for t := range state.Tasks.All(s) {
-		if t.Live() && (!lost || t.Node != "") && slices.ContainsFunc(Claims(s, t), func(c model.Claim) bool { return c.Volume == volume }) {
+		if t.Live() && (!givenUp || t.Node != "") && slices.ContainsFunc(Claims(s, t), func(c model.Claim) bool { return c.Volume == volume }) {
 			out = append(out, t)
 		}
 	}

@@ -192,6 +192,29 @@ func TestLocalVolumeOfARemovedNodeIsReplaced(t *testing.T) {
 	}
 }
 
+// One member of a database begins anew, as after damage to its data.
+func TestLocalVolumeOfADrainedNodeIsReplaced(t *testing.T) {
+	for level, want := range map[int]bool{levelDrainedLocal - 1: false, levelDrainedLocal: true} {
+		store, do := ofMasters(t, level)
+		spec := model.AppSpec{ID: "/test/db", Instances: 2, Explicit: true, Volumes: []model.VolumeMount{{Name: "db-{instance}", Path: "/data", Local: true}}}
+		do(&PutEnvironment{Environment: model.Environment{Name: "test"}})
+		do(&CreateRelease{Release: model.Release{App: "/test/db", Spec: spec, CreatedAt: noon}, Instances: 2, Deployment: model.Deployment{ID: "d"}})
+		do(&CreateTasks{Tasks: []model.Task{{ID: "db.a", App: "/test/db", Release: 1}, {ID: "db.b", App: "/test/db", Release: 1}}})
+		do(&Place{Placements: []model.Placement{{Task: "db.a", Node: "n4", At: noon}}})
+		if err := CheckUnmounted(store.Snapshot(), "db-0"); err == nil || strings.Contains(err.Fix, "appliance drain n4") != want {
+			t.Errorf("the advice at level %d: %+v", level, err)
+		}
+		do(&SetNodeDrain{Node: "n4", Drain: true, At: noon})
+		if do(&DeleteVolume{Name: "db-0", At: noon}).Err == nil {
+			t.Error("it was removed while its task runs")
+		}
+		do(&Observe{Node: "n4", Statuses: []model.TaskStatus{{Task: "db.a", State: model.TaskKilled, Seq: 1}}})
+		if err := do(&DeleteVolume{Name: "db-0", At: noon}).Err; (err == nil) != want {
+			t.Errorf("at level %d: %v", level, err)
+		}
+	}
+}
+
 // Both volumes have the same epoch. The move would call a copy complete that the next one does not have.
 func TestLateCommandsSpareTheNextVolumeOfTheirName(t *testing.T) {
 	for _, level := range []int{levelExpectedIdentity - 1, levelExpectedIdentity, levelResizeIdentity - 1, levelResizeIdentity} {
