@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"iter"
 	"math"
+	"slices"
 	"time"
 
 	"appliance/raft/model"
@@ -106,32 +107,25 @@ func admitLocal(s *state.Snapshot, spec *model.AppSpec) error {
 	return nil
 }
 
-// explainPinned explains why an instance could never run on the agents that have its local volumes, nil if all could. The
-// old instance would be stopped for it. One whose volume is on no agent has stopped already.
+// explainPinned explains why instances like p could never run together on the agents that have their local volumes, nil if
+// they could. The old instance would be stopped in vain. One whose volume is on no agent has stopped already.
 func explainPinned(s *state.Snapshot, p Pending) *Explanation {
 	if len(p.Spec.Volumes) == 0 {
 		return nil
 	}
-	agents := map[string]Offer{}
-	for _, o := range emptyAgents(s) {
-		agents[o.Node.ID] = o
+	spec := *p.Spec // whether groups are balanced depends on the order, and on the other instances
+	spec.Constraints = slices.DeleteFunc(slices.Clone(spec.Constraints), func(c model.Constraint) bool { return c.Operator == opGroupBy })
+	offers, agents := emptyAgents(s), map[string]bool{}
+	for _, o := range offers {
+		agents[o.Node.ID] = true
 	}
-	for number := range p.Spec.Instances {
-		p.Task.Instance, p.Pins = number, nil
-		var offers []Offer
-		for _, c := range p.Task.Claims(p.Spec, p.Spec.Instances) {
-			if v := state.Volumes.Get(s, c.Volume); v != nil && v.Local && agents[v.Primary].Node != nil {
-				p.Pins, offers = append(p.Pins, v), append(offers, agents[v.Primary])
-			}
-		}
-		if len(offers) == 0 {
-			continue
-		}
-		if e := Explain([]Pending{p}, offers, time.Time{}); e != nil {
-			return e
+	var pinned []Pending
+	for number := range spec.Instances {
+		if pins := slices.DeleteFunc(pinsOf(s, &spec, number), func(v *model.Volume) bool { return !agents[v.Primary] }); len(pins) > 0 {
+			pinned = append(pinned, Pending{Task: p.Task, Spec: &spec, App: p.App, Env: p.Env, Pins: pins})
 		}
 	}
-	return nil
+	return Explain(pinned, offers, time.Time{})
 }
 
 // hypothetical returns the tasks that must have room: one, or every instance if a
@@ -175,7 +169,7 @@ func emptyAgents(s *state.Snapshot) []Offer {
 			continue
 		}
 		idle := *n
-		idle.Status, idle.Drain = model.NodeReady, false
+		idle.Status, idle.Drain, idle.AwayAt = model.NodeReady, false, time.Time{}
 		if idle.Capacity == (model.Resources{}) {
 			idle.Capacity = unreported
 		}

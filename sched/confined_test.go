@@ -2,6 +2,7 @@ package sched
 
 import (
 	"fmt"
+	"maps"
 	"strings"
 	"testing"
 
@@ -83,8 +84,9 @@ func TestVolumesThatExistAlready(t *testing.T) {
 func TestReleaseMustFitTheNodesOfItsLocalVolumes(t *testing.T) {
 	c := commandtest.New()
 	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Level: command.Speaks}, Environments: []model.Environment{{Name: "test"}}})
-	for name, memory := range map[string]float64{"small": 100, "large": 1000} {
-		c.Must(&command.RegisterNode{Node: model.Node{ID: name, Name: name, Role: model.RoleAgent, Level: command.Speaks, Capacity: model.Resources{Memory: memory}}})
+	for name, memory := range map[string]float64{"small": 100, "large": 1000, "spare": 1000} {
+		c.Must(&command.RegisterNode{Node: model.Node{ID: name, Name: name, Role: model.RoleAgent, Level: command.Speaks, Capacity: model.Resources{Memory: memory},
+			Attributes: map[string]string{"rack": fmt.Sprint(name == "spare")}}})
 	}
 	for name, node := range map[string]string{"db-0": "large", "db-1": "small", "log-1": "large"} {
 		c.Must(&command.PutVolume{Volume: model.Volume{Name: name, Primary: node, Local: true}})
@@ -92,6 +94,12 @@ func TestReleaseMustFitTheNodesOfItsLocalVolumes(t *testing.T) {
 	for want, change := range map[string]func(*model.AppSpec){
 		"volume db-1 is on the disk of small, but hostname": func(s *model.AppSpec) {
 			s.Constraints = []model.Constraint{{Attribute: "hostname", Operator: "IS", Value: "large"}}
+		},
+		"but hostname CLUSTER": func(s *model.AppSpec) {
+			s.Constraints = []model.Constraint{{Attribute: "hostname", Operator: "CLUSTER"}}
+		},
+		"but rack UNIQUE": func(s *model.AppSpec) {
+			s.Constraints = []model.Constraint{{Attribute: "rack", Operator: "UNIQUE"}}
 		},
 		"the most free is 100 on small": func(s *model.AppSpec) { s.Resources.Memory = 500 },
 		"but volume log-1 is on the disk of large": func(s *model.AppSpec) {
@@ -108,6 +116,59 @@ func TestReleaseMustFitTheNodesOfItsLocalVolumes(t *testing.T) {
 		if err := Admit(c.Store.Snapshot(), spec); model.CodeOf(err) != model.CodeUnplaceable || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, not: %s", err, want)
 		}
+	}
+}
+
+// A new instance would keep the place for good, since its volume is created there.
+func TestNewInstancesLeaveTheNodesOfLocalVolumesFree(t *testing.T) {
+	for name, waiting := range map[string][]int{"before the others are replaced": {2}, "together with them": {2, 1, 0}} {
+		c := commandtest.New()
+		c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Level: command.Speaks}, Environments: []model.Environment{{Name: "test"}}})
+		nodes := []string{"a", "b", "c"}
+		for i, node := range nodes {
+			c.Must(&command.RegisterNode{Node: model.Node{ID: node, Name: node, Role: model.RoleAgent, Status: model.NodeReady, Level: command.Speaks}})
+			if i < 2 {
+				c.Must(&command.PutVolume{Volume: model.Volume{Name: fmt.Sprint("db-", i), Primary: node, Local: true}})
+			}
+		}
+		c.Deploy(model.AppSpec{ID: "/test/db", Instances: 3, Constraints: []model.Constraint{{Attribute: "hostname", Operator: "UNIQUE"}},
+			Volumes: []model.VolumeMount{{Name: "db-{instance}", Path: "/data", Local: true}}})
+		want := map[string]string{}
+		for i, number := range waiting {
+			id := fmt.Sprint("db.", i)
+			c.Must(&command.CreateTasks{Tasks: []model.Task{{ID: id, App: "/test/db", Release: 1, Env: "test", Instance: number}}})
+			want[id] = nodes[number]
+		}
+		got := map[string]string{}
+		for _, p := range Match(Queue(c.Store.Snapshot()), Allocate(c.Store.Snapshot(), now), now).Placements {
+			got[p.Task] = p.Node
+		}
+		if !maps.Equal(got, want) {
+			t.Errorf("%s: %v, not %v", name, got, want)
+		}
+	}
+}
+
+// Nodes that are away for now count, and so does a spread that is uneven.
+func TestAdmissionIgnoresWhatMayChange(t *testing.T) {
+	c := commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Level: command.Speaks}, Environments: []model.Environment{{Name: "test"}}})
+	for _, n := range []model.Node{{ID: "down", Status: model.NodeDown}, {ID: "drained", Drain: true}, {ID: "stopped", Status: model.NodeReady, AwayAt: now}} {
+		n.Name, n.Role, n.Level = n.ID, model.RoleAgent, command.Speaks
+		tx := c.Store.Begin()
+		state.Nodes.Put(tx, tx.Index()+1, &n)
+		tx.Commit(tx.Index() + 1)
+	}
+	spec := &model.AppSpec{ID: "/test/db", Image: "a", Instances: 3, Constraints: []model.Constraint{{Attribute: "hostname", Operator: "UNIQUE"}}}
+	if err := Admit(c.Store.Snapshot(), spec); err != nil {
+		t.Error(err)
+	}
+	for _, name := range []string{"db-0", "db-1"} {
+		c.Must(&command.PutVolume{Volume: model.Volume{Name: name, Primary: "stopped", Local: true}})
+	}
+	spec.Constraints[0].Operator, spec.Volumes = "GROUP_BY", []model.VolumeMount{{Name: "db-{instance}", Path: "/data", Local: true}}
+	if err := Admit(c.Store.Snapshot(), spec); err != nil {
+		t.Error(err)
 	}
 }
 

@@ -88,13 +88,14 @@ type matcher struct {
 	Pending
 	now    time.Time
 	offers []Offer
+	placed map[string]int // tasks of the release by node; shared with its other matchers
 	rules  []*rule
 	slots  slots
 }
 
 func newMatcher(p Pending, offers []Offer, c taskCounts, now time.Time) *matcher {
-	m := &matcher{Pending: p, now: now, offers: offers}
-	tasks, failed := c.tasks[releaseOf(p.Task)], c.failed[p.Task.App]
+	m := &matcher{Pending: p, now: now, offers: offers, placed: c.tasks[releaseOf(p.Task)]}
+	failed := c.failed[p.Task.App]
 	for _, c := range p.Spec.Constraints {
 		m.rules = append(m.rules, newRule(c))
 	}
@@ -102,7 +103,11 @@ func newMatcher(p Pending, offers []Offer, c taskCounts, now time.Time) *matcher
 	selected := c.selected(p.Env, offers)
 	for i := range offers {
 		o := &offers[i]
-		for range tasks[o.Node.ID] {
+		tasks := m.placed[o.Node.ID]
+		if len(p.Pins) == 0 {
+			tasks = max(tasks, p.Reserved[o.Node.ID])
+		}
+		for range tasks {
 			m.count(o.Node)
 		}
 		if !selected[i] || !m.suits(o.Node) {
@@ -113,7 +118,7 @@ func newMatcher(p Pending, offers []Offer, c taskCounts, now time.Time) *matcher
 				r.groups[v] = true
 			}
 		}
-		m.slots = append(m.slots, slot{offer: o, index: i, crowd: tasks[o.Node.ID] + failed[o.Node.ID], load: o.load()})
+		m.slots = append(m.slots, slot{offer: o, index: i, crowd: tasks + failed[o.Node.ID], load: o.load()})
 	}
 	heap.Init(&m.slots)
 	return m
@@ -194,6 +199,7 @@ func (m *matcher) assign(t *model.Task, ports []int) {
 	placed.Node, placed.Ports = best.offer.Node.ID, ports
 	best.offer.take(&placed)
 	best.crowd++
+	m.placed[placed.Node]++
 	best.load = best.offer.load()
 	m.count(best.offer.Node)
 	heap.Fix(&m.slots, 0)

@@ -103,6 +103,8 @@ type Pending struct {
 	Idle    string             // name of the node of one of them, if that does not run apps any more
 	Held    string             // why a volume is not free: another task still writes to it, or it is Foreign
 	Foreign bool               // a volume is of an environment that is kept apart from the app's
+	// Reserved has, by node, how many instances of the app can run only there. One without Pins leaves their places free.
+	Reserved map[string]int
 }
 
 // Queue returns the waiting tasks of apps, in the order of the state.
@@ -135,7 +137,27 @@ func pendingOf(s *state.Snapshot, t *model.Task, key string) *Pending {
 	if app == nil || rel == nil {
 		return nil // the app was deleted, and its tasks will be
 	}
-	return &Pending{Spec: &rel.Spec, App: app, Env: state.Environments.Get(s, app.Env)}
+	p := &Pending{Spec: &rel.Spec, App: app, Env: state.Environments.Get(s, app.Env)}
+	if slices.ContainsFunc(rel.Spec.Volumes, func(m model.VolumeMount) bool { return m.Local }) {
+		p.Reserved = map[string]int{}
+		for number := range app.Instances {
+			if pins := pinsOf(s, p.Spec, number); len(pins) > 0 {
+				p.Reserved[pins[0].Primary]++
+			}
+		}
+	}
+	return p
+}
+
+// pinsOf returns the local volumes of an instance that exist.
+func pinsOf(s *state.Snapshot, spec *model.AppSpec, number int) (pins []*model.Volume) {
+	t := model.Task{App: spec.ID, Instance: number}
+	for _, c := range t.Claims(spec, spec.Instances) {
+		if v := state.Volumes.Get(s, c.Volume); v != nil && v.Local {
+			pins = append(pins, v)
+		}
+	}
+	return pins
 }
 
 // mount adds the volumes that do not exist yet, or still have another writer.

@@ -16,7 +16,7 @@ type AppSpec struct {
 	Command     []string          `json:"command,omitempty"`             // replaces the entrypoint of the image
 	Args        []string          `json:"args,omitempty"`                // replaces the arguments (CMD) of the image
 	Shell       string            `json:"cmd,omitempty"`                 // a command for /bin/sh -c; excludes command and args
-	Env         map[string]string `json:"env,omitempty"`                 // variables; {env} in a value is replaced by the environment
+	Env         map[string]string `json:"env,omitempty"`                 // variables; {env} in a value becomes the environment, {instance} the number of the instance
 	Labels      map[string]string `json:"labels,omitempty"`              // for clients of the catalog and of Marathon; SERVICE_NAME names the service
 	Secrets     map[string]string `json:"secrets,omitempty" level:"2"`   // variable -> name of a secret
 	Instances   int               `json:"instances"`                     // how many containers run

@@ -19,6 +19,7 @@ type survey struct {
 	serving  int           // healthy ones, of any release
 	ready    int           // healthy ones in target
 	stopping int           // live ones that were asked to stop
+	holding  int           // further ones, on silent nodes, whose successors need their volumes
 
 	completed []*model.Task // of the desired release, if its instances run once: see once.go
 
@@ -50,6 +51,8 @@ func classify(in Input, spec *model.AppSpec) *survey {
 		if t.Stop {
 			if !ignored {
 				s.stopping++
+			} else if !t.Unreachable() && s.writesAlone(t) {
+				s.holding++
 			}
 			continue
 		}

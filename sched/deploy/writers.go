@@ -24,6 +24,12 @@ func (s *survey) addClaims(t *model.Task) {
 	}
 }
 
+// writesAlone reports whether a task is the only writer of a volume.
+func (s *survey) writesAlone(t *model.Task) bool {
+	r := s.Release(t.Release)
+	return r != nil && slices.ContainsFunc(t.Claims(&r.Spec, s.Ran(t.Release)), func(c model.Claim) bool { return c.OneWriter })
+}
+
 // blocked reports whether an instance of the desired release cannot start yet,
 // because a live task still writes to its volume.
 func (s *survey) blocked(number int) bool {
@@ -75,7 +81,7 @@ func (s *survey) awaitingWriter() (n int) {
 // only while all others are ready. numbers and waiting are those of missingNumbers.
 func (s *survey) mustFreeVolume(numbers []int, waiting int) bool {
 	stuck := s.awaitingWriter()
-	return waiting+stuck > 0 && len(numbers) == 0 && s.stopping == 0 && s.serving == len(s.target)-stuck+len(s.outdated)
+	return waiting+stuck > 0 && len(numbers) == 0 && s.stopping+s.holding == 0 && s.serving == len(s.target)-stuck+len(s.outdated)
 }
 
 // duplicates returns tasks without a node whose instance number is in use: they were

@@ -138,6 +138,22 @@ func TestReadyInstancesWaitForOneThatIsNot(t *testing.T) {
 	}
 }
 
+// The instance stops as soon as its node answers again.
+func TestReadyInstancesWaitForAStopOnASilentNode(t *testing.T) {
+	w := newWorld(t, 3)
+	w.deploy(database("data-{instance}"), 3)
+	w.converge(all)
+	w.deploy(database("data-{instance}"), 3)
+	w.step()
+	tasks := w.input().Tasks
+	w.silent = tasks[slices.IndexFunc(tasks, func(t *model.Task) bool { return t.Stop })].Node
+	if w.settle(); w.count().serving != 2 {
+		t.Errorf("%d were not told to stop", w.count().serving)
+	}
+	w.silent = ""
+	w.converge(all)
+}
+
 func checked(spec model.AppSpec) model.AppSpec {
 	spec.Checks = []model.Check{{}}
 	return spec
