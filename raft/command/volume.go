@@ -231,7 +231,7 @@ func CheckUnmounted(s *state.Snapshot, volume string) *model.Error {
 		}
 		fix := "stop the app first; to keep its releases: appliance scale " + tasks[i].App + " 0"
 		if app := state.Apps.Get(s, tasks[i].App); n != nil && app != nil && app.Instances > 1 && ClusterLevel(s) >= levelDrainedLocal {
-			fix = "to keep the other instances running, wait until this one has stopped after: appliance drain " + n.Name + "; or " + fix
+			fix = "to keep the other instances running, stop only those of its node first: appliance drain " + n.Name + "; or " + fix
 		}
 		return err.Because("task %s mounts it", tasks[i].ID).Try("%s", fix)
 	}

@@ -10,24 +10,28 @@ import (
 // created. So no old instance keeps running beside the new one, and a rollback has
 // to start the old release again.
 
-// addClaims records which volumes a live task uses.
-func (s *survey) addClaims(t *model.Task) {
+// claimsOf returns which volumes a task uses.
+func (s *survey) claimsOf(t *model.Task) []model.Claim {
 	r := s.Release(t.Release)
 	if r == nil || len(r.Spec.Volumes) == 0 {
-		return
+		return nil
 	}
-	if s.claims == nil {
-		s.claims = map[string][]model.Claim{}
-	}
-	for _, c := range t.Claims(&r.Spec, s.Ran(t.Release)) {
+	return t.Claims(&r.Spec, s.Ran(t.Release))
+}
+
+// addClaims records those of a live task.
+func (s *survey) addClaims(t *model.Task) {
+	for _, c := range s.claimsOf(t) {
+		if s.claims == nil {
+			s.claims = map[string][]model.Claim{}
+		}
 		s.claims[c.Volume] = append(s.claims[c.Volume], c)
 	}
 }
 
 // writesAlone reports whether a task is the only writer of a volume.
 func (s *survey) writesAlone(t *model.Task) bool {
-	r := s.Release(t.Release)
-	return r != nil && slices.ContainsFunc(t.Claims(&r.Spec, s.Ran(t.Release)), func(c model.Claim) bool { return c.OneWriter })
+	return slices.ContainsFunc(s.claimsOf(t), func(c model.Claim) bool { return c.OneWriter })
 }
 
 // blocked reports whether an instance of the desired release cannot start yet,
