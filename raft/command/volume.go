@@ -229,11 +229,11 @@ func CheckUnmounted(s *state.Snapshot, volume string) *model.Error {
 			return err.Because("task %s waits for it, on node %s, which is down", tasks[i].ID, n.Name).
 				Try("bring that node back; if its disk is lost, remove it first: appliance nodes rm %s", n.Name)
 		}
-		fix := "stop the app first; to keep its releases: appliance scale " + tasks[i].App + " 0"
+		err = err.Because("task %s mounts it", tasks[i].ID)
 		if app := state.Apps.Get(s, tasks[i].App); n != nil && app != nil && app.Instances > 1 && ClusterLevel(s) >= levelDrainedLocal {
-			fix = "to keep the other instances running, stop only those of its node first: appliance drain " + n.Name + "; or " + fix
+			return err.Try("stop only the instances of its node first: appliance drain %s; or the whole app: appliance scale %s 0", n.Name, app.ID)
 		}
-		return err.Because("task %s mounts it", tasks[i].ID).Try("%s", fix)
+		return err.Try("stop the app first; to keep its releases: appliance scale %s 0", tasks[i].App)
 	}
 	return err.Because("task %s mounts it, and is still stopping", tasks[0].ID).Try("try again when it has ended")
 }
