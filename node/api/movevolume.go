@@ -73,25 +73,18 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 			return s.awaitServed(ctx, name, n.ID)
 		}
 	}
-	to, err := s.moveTarget(ctx, snap, v, in.To)
+	to, err := s.requestMove(ctx, snap, v, in.To)
 	if err != nil {
 		return nil, err
 	}
-	c := command.NewMoveVolume(snap, v)
-	c.Next = to
-	res, err := command.Do(ctx, s.Proposer, c)
-	if err != nil {
-		return nil, err
-	}
-	_ = s.Store.WaitIndex(ctx, res.Index) // if this times out, so does the next wait
 	for from, identity := v.Primary, v.Identity(); ; {
 		snap = s.Store.Snapshot()
 		v = state.Volumes.Get(snap, name)
 		switch {
 		case v == nil || v.Identity() != identity:
 			return nil, model.Errorf(model.CodeConflict, "volume %s did not move", name).Because("another command has deleted or restored it meanwhile").Try("list the volumes: appliance volumes")
-		case v.Primary == to:
-			return s.awaitServed(ctx, name, to)
+		case v.Primary == to, v.Primary != from && in.To == "":
+			return s.awaitServed(ctx, name, v.Primary)
 		case v.Primary != from:
 			return nil, model.Errorf(model.CodeConflict, "volume %s has moved to %s instead", name, state.NodeName(snap, v.Primary)).Because("another move was faster, or its master has failed").Try("see why: appliance events")
 		case v.Next != to:
@@ -102,6 +95,36 @@ func (s *Server) moveVolume(ctx context.Context, in *MoveVolume) (any, error) {
 				Try("see where it is: appliance volumes")
 		}
 	}
+}
+
+// moveAttempts limits requestMove.
+const moveAttempts = 3
+
+// requestMove asks the primary of a volume to hand it to the master of that name, or to any, whose id it returns. A sick disk
+// changes the volume's row meanwhile, too: then it asks again, unless the volume has left.
+func (s *Server) requestMove(ctx context.Context, snap *state.Snapshot, v *model.Volume, name string) (to string, err error) {
+	for range moveAttempts {
+		if to, err = s.moveTarget(ctx, snap, v, name); err != nil {
+			return "", err
+		}
+		c := command.NewMoveVolume(snap, v)
+		c.Next = to
+		var res command.Result
+		if res, err = command.Do(ctx, s.Proposer, c); err == nil {
+			_ = s.Store.WaitIndex(ctx, res.Index) // if this times out, so does the caller's next wait
+			return to, nil
+		}
+		if model.CodeOf(err) != model.CodeConflict || s.Cluster.Sync(ctx) != nil {
+			break
+		}
+		snap = s.Store.Snapshot()
+		now := state.Volumes.Get(snap, v.Name)
+		if now == nil || now.Identity() != v.Identity() || now.Primary != v.Primary {
+			return to, nil // the caller says what has happened
+		}
+		v = now
+	}
+	return "", err
 }
 
 // awaitServed returns when the master that has got a volume has opened it.

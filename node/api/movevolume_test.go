@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -80,6 +81,44 @@ func TestMoveVolumeEndsWhenItIsServed(t *testing.T) {
 			var answer map[string]any
 			if h.call(t, http.MethodPost, "/volumes/move", `{"name": "data", "to": "mm2"}`, &answer); !strings.Contains(fmt.Sprint(answer), c.want) {
 				t.Errorf("%v, want %q", answer, c.want)
+			}
+		})
+	}
+}
+
+// interrupted calls meanwhile while a master is chosen.
+type interrupted struct {
+	reported
+	meanwhile func()
+}
+
+func (i interrupted) FirstWithSpace(_ context.Context, masters []string) string {
+	i.meanwhile()
+	return masters[0]
+}
+
+// People move a volume when its disk is sick. That is when the masters change its row, too.
+func TestMoveVolumeWhoseRowChangesMeanwhile(t *testing.T) {
+	all := []string{"id-mm1", "id-mm2", "id-mm3"}
+	for _, c := range []struct{ to, primary, want string }{
+		{"", "id-mm1", "node:mm2"}, {"mm2", "id-mm1", "node:mm2"}, {"mm2", "id-mm2", "node:mm2"}, {"", "id-mm3", "node:mm3"}, {"mm2", "id-mm3", "moved to mm3 instead"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newFixture(t)
+			h.Node("mm2", "192.0.2.2", model.RoleMaster)
+			h.Node("mm3", "192.0.2.3", model.RoleMaster)
+			raiseLevel(h)
+			h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: all, Members: all}})
+			row := func() *model.Volume { return state.Volumes.Get(h.Store.Snapshot(), "data") }
+			give := func(primary string) {
+				h.Must(&command.MoveVolume{Name: "data", Epoch: row().Epoch, Primary: primary, InSync: all, Members: all})
+			}
+			h.server.Cluster = without{cluster: cluster{h}}
+			h.server.Volumes = interrupted{reported{status: map[string]model.VolumeStatus{"data": {}}}, sync.OnceFunc(func() { give(c.primary) })}
+			defer time.AfterFunc(time.Second, func() { give(row().Next) }).Stop()
+			var answer map[string]any
+			if h.call(t, http.MethodPost, "/volumes/move", `{"name": "data", "to": "`+c.to+`"}`, &answer); !strings.Contains(fmt.Sprint(answer), c.want) {
+				t.Errorf("%+v: %v", c, answer)
 			}
 		})
 	}
