@@ -180,7 +180,7 @@ func (c *compound) mayOpen(f store.Attr, access uint32) bool {
 }
 
 // mayHaveCreated reports whether a file looks as if the same OPEN had created it, and a restart of the server had lost the reply.
-// Its creator may write to it whatever its mode is.
+// Its creator may write to it whatever its mode is. That is for retries in a new session, which openAgain does not get.
 func (c *compound) mayHaveCreated(f store.Attr, a openArgs) bool {
 	return a.create && c.cred.UID == f.UID && f.Size == 0 && a.set.Mask.Has(proto.AttrMode) && a.set.Mode == f.Mode
 }

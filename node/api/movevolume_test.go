@@ -54,6 +54,15 @@ func (p byPrimary) Status(context.Context) map[string]model.VolumeStatus {
 	return nil
 }
 
+// threeMasters returns a cluster of mm1, mm2 and mm3, at the newest protocol level.
+func threeMasters(t *testing.T) *fixture {
+	h := newFixture(t)
+	h.Node("mm2", "192.0.2.2", model.RoleMaster)
+	h.Node("mm3", "192.0.2.3", model.RoleMaster)
+	raiseLevel(h)
+	return h
+}
+
 // Whoever has moved a volume may switch the previous master off.
 func TestMoveVolumeEndsWhenItIsServed(t *testing.T) {
 	for _, c := range []struct {
@@ -104,10 +113,7 @@ func TestMoveVolumeWhoseRowChangesMeanwhile(t *testing.T) {
 		{"", "id-mm1", "node:mm2"}, {"mm2", "id-mm1", "node:mm2"}, {"mm2", "id-mm2", "node:mm2"}, {"", "id-mm3", "node:mm3"}, {"mm2", "id-mm3", "moved to mm3 instead"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			h := newFixture(t)
-			h.Node("mm2", "192.0.2.2", model.RoleMaster)
-			h.Node("mm3", "192.0.2.3", model.RoleMaster)
-			raiseLevel(h)
+			h := threeMasters(t)
 			h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: all, Members: all}})
 			row := func() *model.Volume { return state.Volumes.Get(h.Store.Snapshot(), "data") }
 			give := func(primary string) {
@@ -126,10 +132,7 @@ func TestMoveVolumeWhoseRowChangesMeanwhile(t *testing.T) {
 
 // An older copy is used only on request, and never in the place of a volume that works.
 func TestMoveVolumeToAnOlderCopy(t *testing.T) {
-	h := newFixture(t)
-	h.Node("mm2", "192.0.2.2", model.RoleMaster)
-	h.Node("mm3", "192.0.2.3", model.RoleMaster)
-	raiseLevel(h)
+	h := threeMasters(t)
 	h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm3"}}})
 	h.server.Volumes = reported{status: map[string]model.VolumeStatus{"data": {Failed: "its data is gone"}}}
 	if resp := h.call(t, http.MethodPost, "/volumes/move", `{"name": "data", "to": "mm3", "acceptRisk": "lose-writes"}`, nil); resp.StatusCode != http.StatusConflict {
@@ -201,10 +204,7 @@ func TestMoveVolumeStaysReachable(t *testing.T) {
 		{all, "mm2", "id-mm2"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			h := newFixture(t)
-			h.Node("mm2", "192.0.2.2", model.RoleMaster)
-			h.Node("mm3", "192.0.2.3", model.RoleMaster)
-			raiseLevel(h)
+			h := threeMasters(t)
 			h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: all, Members: all}})
 			h.server.Cluster, h.server.Volumes = without{cluster: cluster{h}}, reported{cut: c.cut}
 			var answer map[string]any
@@ -228,10 +228,7 @@ func TestMoveOfANewVolumeWaitsForItsCopies(t *testing.T) {
 	}
 	for done, want := range map[int]string{len(steps): "node:mm3", 2: "not complete"} {
 		synctest.Test(t, func(t *testing.T) {
-			h := newFixture(t)
-			h.Node("mm2", "192.0.2.2", model.RoleMaster)
-			h.Node("mm3", "192.0.2.3", model.RoleMaster)
-			raiseLevel(h)
+			h := threeMasters(t)
 			h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: all[:1], Members: all[:1], CreatedAt: time.Now()}})
 			h.server.Cluster, h.server.Volumes = without{cluster: cluster{h}}, byPrimary{h: h, failed: map[string]string{"id-mm3": ""}}
 			for i, c := range steps[:done] {

@@ -34,13 +34,15 @@ func IsAddress(repository string) bool {
 
 const s3, sftp = "s3:", "sftp:"
 
-// CheckRepository validates how a repository is written. One that fails must be neither shown nor stored: it may have a password.
+// CheckRepository validates how a repository is written, without access to it. Its error has CodeInvalid and no part of the text.
+// One that fails must be neither shown nor stored: it may have a password.
 func CheckRepository(repository string) error {
 	_, err := identify(repository)
 	return err
 }
 
 // SameRepository reports whether both are ways to write one repository, such as with and without a slash at the end.
+// It is false if either is not valid.
 func SameRepository(a, b string) bool {
 	first, err := identify(a)
 	second, _ := identify(b)
