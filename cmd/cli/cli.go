@@ -78,9 +78,9 @@ func Main(version string, node Node, args []string) int {
 // environment reads variables for flags that are not set. They are not flag
 // defaults, because help prints those and one is a secret.
 func (a *app) environment(cmd *cobra.Command, _ []string) error {
+	set := cmd.Root().PersistentFlags().Changed
 	for name, v := range map[string]*string{"address": &a.address, "token": &a.token, "lab": &a.lab} {
-		f := cmd.Root().PersistentFlags().Lookup(name)
-		if !f.Changed {
+		if !set(name) && (name != "lab" || !set("address")) { // a lab would replace that address
 			*v = os.Getenv(variables[name])
 		}
 	}
