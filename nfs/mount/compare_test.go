@@ -46,7 +46,11 @@ func sequentialRead(b *testing.B, dir string) float64 {
 	defer os.Remove(f.Name())
 	f.Close()
 	buf := make([]byte, 1<<20)
-	return rate(b, func() error { return readThrough(f.Name(), buf) })
+	read := func() error { return readThrough(f.Name(), buf) }
+	if err := read(); err != nil { // fills the cache, which an emulated machine may take all of measureTime for
+		b.Fatal(err)
+	}
+	return rate(b, read)
 }
 
 var measures = []measure{
