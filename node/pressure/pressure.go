@@ -55,6 +55,18 @@ func parse(text []byte) (share float64, err error) {
 	return share / 100, nil
 }
 
+// ProcessorTime returns how long all processors together have worked and have been idle since the kernel's start, in
+// steps of 10 ms (proc_stat(5)). What a hypervisor has taken is in neither. Both are 0 if they cannot be read.
+func ProcessorTime() (busy, idle time.Duration) {
+	const tick = 10 * time.Millisecond
+	text, _ := os.ReadFile("/proc/stat")
+	var user, nice, system, unused, iowait, irq, softirq time.Duration
+	if _, err := fmt.Sscanf(string(text), "cpu %d %d %d %d %d %d %d", &user, &nice, &system, &unused, &iowait, &irq, &softirq); err != nil {
+		return 0, 0
+	}
+	return (user + nice + system + irq + softirq) * tick, (unused + iowait) * tick
+}
+
 const (
 	// beat is the interval of the measurements. It is long, since an idle node
 	// should wake up rarely; on an overloaded one most beats are late anyway. A

@@ -52,3 +52,16 @@ func TestLag(t *testing.T) {
 		close(done)
 	})
 }
+
+func TestProcessorTimeGrowsWithWork(t *testing.T) {
+	before, idle := ProcessorTime()
+	if before <= 0 || idle <= 0 {
+		t.Fatalf("the processors have worked for %s and been idle for %s", before, idle)
+	}
+	for began := time.Now(); time.Since(began) < time.Minute; {
+		if busy, _ := ProcessorTime(); busy > before {
+			return
+		}
+	}
+	t.Errorf("the processors have still worked for %s", before)
+}

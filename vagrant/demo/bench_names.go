@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
 	"strconv"
-	"strings"
 	"time"
+
+	"appliance/node/pressure"
 )
 
 const (
@@ -71,7 +71,7 @@ func (p *path) round(ctx context.Context) error {
 	if _, err := netip.ParseAddrPort(p.addr); err != nil {
 		return err
 	}
-	busy := busyTime()
+	before, _ := pressure.ProcessorTime()
 	for range nameConnects {
 		began := time.Now()
 		c, err := (&net.Dialer{Timeout: stepTime}).DialContext(ctx, "tcp4", p.addr)
@@ -84,23 +84,7 @@ func (p *path) round(ctx context.Context) error {
 			return err
 		}
 	}
-	p.busy = append(p.busy, busyTime()-busy)
+	after, _ := pressure.ProcessorTime()
+	p.busy = append(p.busy, after-before)
 	return nil
-}
-
-// busyTime is the time that all processors have worked, from /proc/stat in the kernel's ticks of 10 ms.
-func busyTime() time.Duration {
-	text, err := os.ReadFile("/proc/stat")
-	if err != nil {
-		return 0
-	}
-	total := time.Duration(0)
-	line, _, _ := strings.Cut(string(text), "\n")
-	for i, field := range strings.Fields(line) {
-		const idle, iowait, guest = 4, 5, 9 // guests are in user time, too
-		if n, err := strconv.Atoi(field); err == nil && i != idle && i != iowait && i < guest {
-			total += time.Duration(n) * 10 * time.Millisecond
-		}
-	}
-	return total
 }
