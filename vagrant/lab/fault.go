@@ -15,6 +15,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 
+	"appliance/node/priority"
 	"appliance/vagrant/chaos/fault"
 	"appliance/vagrant/chaos/lyingfs"
 )
@@ -51,6 +52,9 @@ func runFault(applet string) error {
 
 // runDisk serves the data directory of its machine from a lying disk.
 func runDisk(out *os.File) error {
+	if err := priority.Raise(); err != nil { // a real file system works with the priority of the node that calls it
+		return fmt.Errorf("raise the priority of the lying disk: %w", err)
+	}
 	return lyingfs.Serve(backingDir, dataDir, diskAddress, func() {
 		_ = json.NewEncoder(out).Encode(report{Ready: true}) // pid 1 waits for it
 		out.Close()

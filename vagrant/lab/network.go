@@ -28,7 +28,7 @@ func inNamespace(p process, fn func(*netlink.Handle, netns.NsHandle) error) erro
 		return fmt.Errorf("network namespace of process %d: %w", p.Pid, err)
 	}
 	defer ns.Close()
-	h, err := netlink.NewHandleAt(ns)
+	h, err := netlink.NewHandleAt(ns, unix.NETLINK_ROUTE)
 	if err != nil {
 		return fmt.Errorf("netlink in process %d: %w", p.Pid, err)
 	}
