@@ -42,6 +42,8 @@
 //
 //   - Violations are printed when they are found, with the time. Compare them with
 //     the machines' logs ('appliance lab logs'; --keep keeps the lab).
+//   - On a host that cannot carry the full load, clients pause up to 0.1 s longer, except
+//     in starved. The report says so.
 //   - The seed determines the random choices of a run, but not its timing.
 //   - Requests that fail while a fault is in force are counted, but are no
 //     violations, except in vip-moves and vip-lost. Lost acknowledged writes are.
@@ -59,8 +61,8 @@
 // the last third of a run of an hour has only calm scenarios. Tables with a history
 // are filled to their limit before each part.
 //
-// Sizes are measured after each scenario (each third in the short set, which is not
-// judged by them), without faults and under load, after two
+// Sizes are measured after each scenario (not in the short set, which is too
+// short to be judged by them), without faults and under load, after two
 // garbage collections (pools keep their content over one; a list of the whole audit
 // log leaves 33 MiB in them). The first 5 minutes, or the first tenth if that is
 // longer, are ignored; the medians of the first and the last third of the rest are

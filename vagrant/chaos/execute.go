@@ -57,13 +57,20 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 	p := ScenarioReport{Scenario: sc.Name}
 	before := r.hits()
 	began := time.Now()
-	ends := began.Add(length)
+	var ends time.Time // the earliest end; without a length asked for, a scenario ends with its last fault
+	if r.o.For > 0 {
+		ends = began.Add(length)
+	}
 	events := sc.events(length)
 	var group sync.WaitGroup
 	defer group.Wait()
 	handovers := make(chan Handover, len(events))
 	old := ""      // the last leader with a disk fault
 	start := began // of the timetable
+	if len(events) > 0 && mixed == nil {
+		// The load has gone on since the recovery, which counts as time before the first fault.
+		start = began.Add(-min(events[0].at, began.Sub(r.recovered)))
+	}
 	for _, e := range events {
 		sleep.For(ctx, time.Until(start.Add(e.at)))
 		if mixed != nil { // on a slow host all steps are carried out, too, and keep their distance
@@ -87,9 +94,6 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		switch {
 		case err == nil:
 			p.Faults++
-			if a.Until.After(ends) { // the step was late
-				ends = a.Until
-			}
 			r.logf("   %s", a.Title)
 			done = append(done, span{what: a.Title, began: at, ended: time.Now()})
 			if e.step.Do == unplug {
@@ -111,6 +115,7 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		}
 	}
 	sleep.For(ctx, time.Until(ends))
+	r.awaitEnd(ctx)
 	if r.hits() > before { // a power-off resets a machine's count
 		p.Effect += r.hits() - before
 	}
@@ -132,12 +137,12 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		r.checkFollower(ctx, old)
 	}
 	verifyVolumes()
+	r.recovered = time.Now()
 	group.Go(func() { r.readVolumes(ctx, false) })
 	group.Go(func() { r.monitor.compareHashes(ctx) })
 	r.readBack(ctx, &p)
 	group.Wait()
-	short := r.o.For == 0 && slices.Equal(r.o.Scenarios, []string{"short"}) // it ends before growthTime
-	if !short || len(r.report.Scenarios)%3 == 0 {
+	if r.o.For > 0 || !slices.Equal(r.o.Scenarios, []string{"short"}) { // that set ends before growthTime
 		r.sizes = append(r.sizes, r.measure(ctx))
 	}
 	if !sc.calm() {
@@ -243,8 +248,20 @@ func (r *run) replaceTurn(word string) string {
 	return word
 }
 
+// awaitEnd waits until the machines have ended their faults. They count the time of one from when they have begun it, which
+// is later on a slow host.
+func (r *run) awaitEnd(ctx context.Context) {
+	_ = retry(ctx, settleTime, func(ctx context.Context) error { // or heal ends them
+		list, err := r.control.List(ctx)
+		if len(list) > 0 {
+			return errors.New("a fault is in force")
+		}
+		return err
+	})
+}
+
 func (r *run) heal(ctx context.Context) {
-	if err := retry(ctx, settleTime, r.control.Heal); err != nil {
+	if err := retry(ctx, settleTime, r.control.healListed); err != nil {
 		r.results.violate(targetRule, "the faults cannot be ended: %v", err)
 	}
 	st, err := r.lab.Status(ctx)

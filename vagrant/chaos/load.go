@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"appliance/node/api"
+	"appliance/node/pressure"
 	"appliance/raft/sleep"
 	"appliance/vagrant"
 	"appliance/vagrant/demo"
@@ -55,6 +56,8 @@ type load struct {
 	writers writers     // of all volumes
 	steady  atomic.Bool // the number of instances must not change
 
+	throttle throttle
+
 	notesMu sync.Mutex
 	notes   map[string]string // path -> name, acknowledged
 	writer  *demo.Visitor
@@ -66,7 +69,7 @@ func (l *load) start(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var group sync.WaitGroup
 	client := func(name string, each, between time.Duration, do func(ctx context.Context) error) {
-		group.Go(func() { l.stats.loop(ctx, name, each, between, do) })
+		group.Go(func() { l.repeat(ctx, name, each, between, do) })
 	}
 	vip := net.JoinHostPort(l.cluster.VIP.String(), "80")
 	kept, fresh := demo.NewVisitor(vip, appHost, true), demo.NewVisitor(vip, appHost, false)
@@ -91,9 +94,25 @@ func (l *load) start(ctx context.Context) (stop func()) {
 	for _, v := range l.volumes {
 		group.Go(func() { v.readOften(ctx) })
 	}
+	group.Go(func() { l.throttle.run(ctx, pressure.ProcessorTime) })
 	group.Go(func() { l.kv.run(ctx) })
 	group.Go(func() { l.lin.run(ctx) })
 	return func() { cancel(); group.Wait(); l.lin.verify(true); kept.Close(); fresh.Close() }
+}
+
+// repeat calls do, which makes one request, until ctx ends. each is the timeout of a
+// request, between the least pause after it. The last request is finished and counted.
+func (l *load) repeat(ctx context.Context, client string, each, between time.Duration, do func(ctx context.Context) error) {
+	for ctx.Err() == nil {
+		began := time.Now()
+		try, cancel := context.WithTimeout(context.WithoutCancel(ctx), each)
+		err := do(try)
+		cancel()
+		if err != errSkip {
+			l.stats.count(client, began, err)
+		}
+		sleep.For(ctx, between+l.throttle.pause())
+	}
 }
 
 func page(ctx context.Context, v *demo.Visitor) error {
@@ -177,9 +196,16 @@ func (l *load) checkNotes(ctx context.Context) (count int) {
 	if v == nil {
 		return 0
 	}
+	try, cancel := context.WithTimeout(ctx, pageTime)
+	newest, _ := v.Get(try, "/") // what this list does not show is read note by note
+	cancel()
 	var reads errgroup.Group
 	reads.SetLimit(notesAtOnce)
 	for path, name := range notes {
+		if strings.Contains(newest, fmt.Sprintf(`<a href="%s">%s</a>`, path, name)) {
+			l.results.check(noteRule, 1)
+			continue
+		}
 		reads.Go(func() error {
 			err := retry(ctx, settleTime, func(ctx context.Context) error {
 				body, err := v.Get(ctx, path)

@@ -65,7 +65,6 @@ func (r *run) lose(ctx context.Context, st Step) (Active, error) {
 	for _, w := range lost {
 		w.swapNoticed() // an app of the lost master itself may lose its lock, or its life
 	}
-	a.Until = time.Now()
 	return a, nil
 }
 
@@ -102,7 +101,6 @@ func (r *run) bypass(ctx context.Context, st Step) (Active, error) {
 		r.results.violate(bypassRule, "%s", a.Title)
 	}
 	r.heal(ctx)
-	a.Until = time.Now()
 	return a, nil
 }
 

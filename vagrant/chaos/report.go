@@ -66,6 +66,9 @@ func (r *run) finish() {
 	}
 	slices.SortFunc(rep.Clients, func(a, b ClientStats) int { return strings.Compare(a.Client, b.Client) })
 	checkStalls(r.results, rep.Losses)
+	if added := r.load.throttle.mean().Round(time.Millisecond); added > 0 {
+		r.results.note("the host could not always carry the full load: clients paused %s longer on average", added)
+	}
 	unchecked, undone := r.unchecked(), r.neverDone()
 	rep.Rules, rep.Notes = r.results.list()
 	rep.Violations = r.results.violations()

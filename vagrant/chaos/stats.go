@@ -1,13 +1,10 @@
 package chaos
 
 import (
-	"context"
 	"slices"
 	"strings"
 	"sync"
 	"time"
-
-	"appliance/raft/sleep"
 )
 
 // ClientStats are the results of all clients of one kind.
@@ -101,19 +98,4 @@ func (c *recorder) swap() (list []ClientStats) {
 		return 1
 	})
 	return list
-}
-
-// loop calls do, which makes one request, until ctx ends. each is the timeout of a
-// request, between the pause after it. The last request is finished and counted.
-func (c *recorder) loop(ctx context.Context, client string, each, between time.Duration, do func(ctx context.Context) error) {
-	for ctx.Err() == nil {
-		began := time.Now()
-		try, cancel := context.WithTimeout(context.WithoutCancel(ctx), each)
-		err := do(try)
-		cancel()
-		if err != errSkip {
-			c.count(client, began, err)
-		}
-		sleep.For(ctx, between)
-	}
 }

@@ -1,0 +1,75 @@
+package chaos
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"appliance/raft/sleep"
+)
+
+const (
+	throttleEvery = time.Second
+	// The pause grows below minIdle and shrinks above enoughIdle, both shares of the host's processor time.
+	minIdle, enoughIdle = 0.2, 0.35
+	throttleStep        = 20 * time.Millisecond
+	maxThrottle         = 5 * throttleStep
+)
+
+// throttle adds a pause between the requests of clients while the host has hardly any processor time left. The nodes have
+// a higher priority than all else: on a slow host the full load leaves so little to apps and to the lab that notes are not
+// written, and faults begin and end seconds late. The zero value adds none; safe for concurrent use.
+type throttle struct {
+	mu        sync.Mutex
+	added     time.Duration
+	suspended bool
+	sum       time.Duration // of added, after each look at the host
+	looks     int
+}
+
+// run follows the host's processor time until ctx ends. times is pressure.ProcessorTime.
+func (t *throttle) run(ctx context.Context, times func() (busy, idle time.Duration)) {
+	for busy, idle := times(); sleep.For(ctx, throttleEvery) == nil; {
+		newBusy, newIdle := times()
+		if all := newBusy - busy + newIdle - idle; all > 0 {
+			t.adjust(float64(newIdle-idle) / float64(all))
+		}
+		busy, idle = newBusy, newIdle
+	}
+}
+
+func (t *throttle) adjust(idle float64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch {
+	case t.suspended:
+		return
+	case idle < minIdle:
+		t.added = min(t.added+throttleStep, maxThrottle)
+	case idle > enoughIdle:
+		t.added = max(t.added-throttleStep, 0)
+	}
+	t.sum += t.added
+	t.looks++
+}
+
+// suspend gives the clients their full rate while the host is overloaded on purpose.
+func (t *throttle) suspend(yes bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.suspended, t.added = yes, 0
+}
+
+// pause returns what is added now.
+func (t *throttle) pause() time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.added
+}
+
+// mean returns what was added on average.
+func (t *throttle) mean() time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.sum / time.Duration(max(t.looks, 1))
+}
