@@ -12,8 +12,11 @@ LONG     ?= 1h
 ROOT     := $(if $(filter-out 0,$(shell id -u)),sudo)
 # The race detector leaves out password hashes, which share no memory, and SQLite, whose memory is not Go's. List no package
 # that uses generic code, like modernc.org/sqlite: the linker may take its copy of sync.Map for all, and false races are reported.
-RACE     := -race $(foreach p,golang.org/x/crypto/scrypt golang.org/x/crypto/blowfish modernc.org/sqlite/lib modernc.org/memory,-gcflags=$(p)=-race=false)
-# Otherwise it delays the exit of each process that a test starts by a second.
+# With -trimpath all clones of the repository use what one has compiled.
+RACE     := -race -trimpath $(foreach p,golang.org/x/crypto/scrypt golang.org/x/crypto/blowfish modernc.org/sqlite/lib modernc.org/memory,-gcflags=$(p)=-race=false)
+# "make lint" has all checks of vet. The few of "go test" would read every dependency once more. CI takes no cached result.
+GOTEST   := go test $(RACE) -vet=off $(if $(CI),-count=1)
+# Otherwise the race detector delays the exit of each process that a test starts by a second.
 export GORACE ?= atexit_sleep_ms=0
 
 BUILD_DEPS := gcc libc6-dev libseccomp-dev pkg-config
@@ -66,16 +69,16 @@ LABS := TestCareOfVolumes|TestCertificates|TestComposeOnOneServer|TestFullMaster
 SIMULATED := TestDeathIsKnownInTwoSeconds|TestMastersThatRunLateKeepTheirLeader|TestPartitionDoesNotDelayTheNextElection|TestSilentLeaderIsReplacedInTurn|TestOutagesAreNoOverload|TestSlowDisksElectALeader|TestSlowDiskBesideAMasterThatHasJustStarted|TestHungDiskDoesNotDelayTheElectionAfterIt|TestDisksThatAreAllSlowKeepTheirLeader
 
 test: test-deps build ## run all tests with the race detector; root runs the lab and the runtimes, too
-	PATH=$(TOOLS):$$PATH $(BINARIES) go test $(RACE) -timeout 15m -skip '^(TestEndToEnd|TestReadme|$(LABS)|$(SIMULATED))$$' $(PACKAGES)
+	PATH=$(TOOLS):$$PATH $(BINARIES) $(GOTEST) -timeout 15m -skip '^(TestEndToEnd|TestReadme|$(LABS)|$(SIMULATED))$$' $(PACKAGES)
 	$(if $(filter ./...,$(PACKAGES)),$(MAKE) --no-print-directory simulated e2e labs)
 
 e2e: ## the README's commands, and the demo's steps with bad input and more faults; runs alone, because it measures (root; make build first)
-	$(BINARIES) go test $(RACE) -timeout 15m -count=1 -run '^(TestEndToEnd|TestReadme)$$' ./vagrant/demo
+	$(BINARIES) $(GOTEST) -timeout 15m -count=1 -run '^(TestEndToEnd|TestReadme)$$' ./vagrant/demo
 
 labs: ## Compose, PostgreSQL, certificates, releases, upgrades and losses in labs (root; make build first; LABS=TestNames runs one)
 	$(SKEWED)
 	$(STATIC) -tags nextlevel -o bin/appliance-next ./cmd/appliance
-	$(BINARIES) SKEWED_BINARY=$(CURDIR)/bin/appliance-skewed NEXT_BINARY=$(CURDIR)/bin/appliance-next go test $(RACE) -timeout 30m -count=1 -run '^($(LABS))$$' ./vagrant/demo
+	$(BINARIES) SKEWED_BINARY=$(CURDIR)/bin/appliance-skewed NEXT_BINARY=$(CURDIR)/bin/appliance-next $(GOTEST) -timeout 30m -count=1 -run '^($(LABS))$$' ./vagrant/demo
 
 vet: ## go vet (with -race, so that the tests find its dependencies built)
 	go vet $(RACE) $(PACKAGES)
@@ -102,7 +105,7 @@ fuzz: ## fuzz every parser for a short while (FUZZTIME=5s each)
 	go test -run '^$$' -fuzz "^$$name\$$" -fuzztime $(FUZZTIME) "$${file%/*}" </dev/null || exit 1; done
 
 # With the settings of "make build" it uses what that has compiled.
-SIM := cd vagrant/sim && CGO_ENABLED=0 GOGC=400 SIM_SEEDS=$(SEEDS) go test -trimpath -count=1
+SIM := cd vagrant/sim && CGO_ENABLED=0 GOGC=400 SIM_SEEDS=$(SEEDS) go test -trimpath -vet=off -count=1
 
 sim: ## simulate whole control planes under faults, one for each seed (SEEDS=50)
 	$(SIM) -timeout 2h -run '^TestSeeds$$'
