@@ -350,26 +350,13 @@ func (c *Control) end(ctx context.Context, machine string, f fault.Fault) error 
 
 // Heal ends every fault on every machine, removes remains without a record, and ends
 // the network faults of 'appliance lab'.
-func (c *Control) Heal(ctx context.Context) error { return c.healOn(ctx, c.cluster.Machines) }
-
-// healListed is Heal without the machines that have no fault in force: on each machine it takes the start of a process.
-func (c *Control) healListed(ctx context.Context) error {
-	list, err := c.List(ctx)
-	if err != nil {
-		return c.Heal(ctx)
-	}
-	return c.healOn(ctx, slices.DeleteFunc(slices.Clone(c.cluster.Machines), func(m vagrant.Machine) bool {
-		return !slices.ContainsFunc(list, func(a Active) bool { return slices.Contains(a.Machines, m.Name) })
-	}))
-}
-
-func (c *Control) healOn(ctx context.Context, machines []vagrant.Machine) error {
+func (c *Control) Heal(ctx context.Context) error {
 	done := make(chan error)
-	for _, m := range machines {
+	for _, m := range c.cluster.Machines {
 		go func() { done <- c.lab.EndFaults(ctx, m.Name) }()
 	}
 	var errs []error
-	for range machines {
+	for range c.cluster.Machines {
 		errs = append(errs, <-done)
 	}
 	return errors.Join(append(errs, c.lab.Heal())...)

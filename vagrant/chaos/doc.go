@@ -43,7 +43,7 @@
 //   - Violations are printed when they are found, with the time. Compare them with
 //     the machines' logs ('appliance lab logs'; --keep keeps the lab).
 //   - On a host that cannot carry the full load, clients pause up to 0.1 s longer, except
-//     in starved. The report says so.
+//     in starved, vip-moves and vip-lost. The report says so.
 //   - The seed determines the random choices of a run, but not its timing.
 //   - Requests that fail while a fault is in force are counted, but are no
 //     violations, except in vip-moves and vip-lost. Lost acknowledged writes are.

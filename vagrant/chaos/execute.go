@@ -40,6 +40,7 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 	defer r.results.enter("")
 	if sc.starves() {
 		defer r.watchOverload(ctx)()
+		defer r.load.throttle.suspend()()
 	}
 	verifyVolumes := r.watchVolumes(ctx, sc)
 	var mixed *visitors
@@ -52,14 +53,15 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 			return ctx.Err()
 		}
 		defer mixed.stop()
+		defer r.load.throttle.suspend()()
 	}
 	var done []span // steps
 	p := ScenarioReport{Scenario: sc.Name}
 	before := r.hits()
 	began := time.Now()
-	var ends time.Time // the earliest end; without a length asked for, a scenario ends with its last fault
-	if r.o.For > 0 {
-		ends = began.Add(length)
+	ends := began.Add(length)
+	if !sc.Long && r.o.For == 0 {
+		ends = began // it ends with its last fault
 	}
 	events := sc.events(length)
 	var group sync.WaitGroup
@@ -68,8 +70,7 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 	old := ""      // the last leader with a disk fault
 	start := began // of the timetable
 	if len(events) > 0 && mixed == nil {
-		// The load has gone on since the recovery, which counts as time before the first fault.
-		start = began.Add(-min(events[0].at, began.Sub(r.recovered)))
+		start = began.Add(-min(events[0].at, began.Sub(r.checked)))
 	}
 	for _, e := range events {
 		sleep.For(ctx, time.Until(start.Add(e.at)))
@@ -94,6 +95,9 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		switch {
 		case err == nil:
 			p.Faults++
+			if a.Until.After(ends) {
+				ends = a.Until
+			}
 			r.logf("   %s", a.Title)
 			done = append(done, span{what: a.Title, began: at, ended: time.Now()})
 			if e.step.Do == unplug {
@@ -120,7 +124,7 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		p.Effect += r.hits() - before
 	}
 	healed := time.Now()
-	r.heal(ctx)
+	group.Go(func() { r.heal(ctx) }) // usually nothing is left
 	r.awaitRecovery(ctx)
 	r.awaitRotation(ctx)
 	p.Settled, p.Took = time.Since(healed), time.Since(began)
@@ -137,11 +141,11 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		r.checkFollower(ctx, old)
 	}
 	verifyVolumes()
-	r.recovered = time.Now()
 	group.Go(func() { r.readVolumes(ctx, false) })
 	group.Go(func() { r.monitor.compareHashes(ctx) })
 	r.readBack(ctx, &p)
 	group.Wait()
+	r.checked = time.Now()
 	if r.o.For > 0 || !slices.Equal(r.o.Scenarios, []string{"short"}) { // that set ends before growthTime
 		r.sizes = append(r.sizes, r.measure(ctx))
 	}
@@ -261,7 +265,7 @@ func (r *run) awaitEnd(ctx context.Context) {
 }
 
 func (r *run) heal(ctx context.Context) {
-	if err := retry(ctx, settleTime, r.control.healListed); err != nil {
+	if err := retry(ctx, settleTime, r.control.Heal); err != nil {
 		r.results.violate(targetRule, "the faults cannot be ended: %v", err)
 	}
 	st, err := r.lab.Status(ctx)

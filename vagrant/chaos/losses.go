@@ -65,6 +65,7 @@ func (r *run) lose(ctx context.Context, st Step) (Active, error) {
 	for _, w := range lost {
 		w.swapNoticed() // an app of the lost master itself may lose its lock, or its life
 	}
+	a.Until = time.Now()
 	return a, nil
 }
 
@@ -101,6 +102,7 @@ func (r *run) bypass(ctx context.Context, st Step) (Active, error) {
 		r.results.violate(bypassRule, "%s", a.Title)
 	}
 	r.heal(ctx)
+	a.Until = time.Now()
 	return a, nil
 }
 

@@ -57,7 +57,6 @@ func (r *run) watchOverload(ctx context.Context) (stop func()) {
 	}
 	r.awaitRecovery(ctx)
 	c := overload{before: r.tasks(ctx)}
-	r.load.throttle.suspend(true)
 	observeCtx, cancel := context.WithCancel(ctx)
 	var group sync.WaitGroup
 	group.Go(func() {
@@ -76,7 +75,6 @@ func (r *run) watchOverload(ctx context.Context) (stop func()) {
 		cancel()
 		group.Wait()
 		r.load.steady.Store(false)
-		r.load.throttle.suspend(false)
 		if ctx.Err() != nil {
 			return // an interrupted run has no result
 		}

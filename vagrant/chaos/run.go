@@ -48,7 +48,7 @@ type run struct {
 	load      *load
 	rand      *rand.Rand
 	began     time.Time
-	recovered time.Time  // from the last scenario; before the first, the start of the load
+	checked   time.Time  // the end of the last read-back: later writes are at risk in the next fault
 	next      int        // machine of "next"
 	nextM     int        // master of "nextmaster"
 	round     []Scenario // the remaining scenarios of this round
@@ -226,7 +226,7 @@ func (r *run) runScenarios(ctx context.Context, list []Scenario) (*Report, error
 	go func() { r.monitor.run(monitorCtx); close(monitorDone) }()
 	stopLoad := r.load.start(ctx)
 	defer func() { stopLoad() }()
-	r.recovered = time.Now()
+	r.checked = time.Now()
 	refilled := false
 	for i := 0; ctx.Err() == nil; i++ {
 		if r.calmNow() && !refilled {

@@ -12,7 +12,7 @@ import (
 type Scenario struct {
 	Name   string        `json:"name"`
 	What   string        `json:"what"`
-	Length time.Duration `json:"length_ns"` // without the recovery
+	Length time.Duration `json:"length_ns"` // without the recovery; one of the short set ends earlier, with its last fault
 	Steps  []Step        `json:"-"`
 	Skewed bool          `json:"test_build,omitempty"` // needs the test build, whose clock can be set wrong
 	Long   bool          `json:"long,omitempty"`       // not in the short set
@@ -20,7 +20,7 @@ type Scenario struct {
 
 // Step is one fault, once or repeated.
 type Step struct {
-	At    time.Duration // since the start of the scenario
+	At    time.Duration // since the start of the scenario; the time before the first step is for writes, and includes preparations
 	Every time.Duration // interval of repetitions; 0: once
 	Do    string        // kind of fault, or one of actions
 	On    string        // targets as on the command line; also "next", which is each machine in turn, and "nextmaster", each master

@@ -53,11 +53,15 @@ func (t *throttle) adjust(idle float64) {
 	t.looks++
 }
 
-// suspend gives the clients their full rate while the host is overloaded on purpose.
-func (t *throttle) suspend(yes bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.suspended, t.added = yes, 0
+// suspend gives the clients their full rate until resume is called, for scenarios that test the cluster under a high load.
+func (t *throttle) suspend() (resume func()) {
+	set := func(suspended bool) {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.suspended, t.added = suspended, 0
+	}
+	set(true)
+	return func() { set(false) }
 }
 
 // pause returns what is added now.

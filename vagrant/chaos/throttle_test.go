@@ -12,7 +12,9 @@ import (
 func requests(t *testing.T, cost time.Duration, suspended bool) (n int, mean time.Duration) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &load{stats: newRecorder()}
-		l.throttle.suspend(suspended)
+		if resume := l.throttle.suspend(); !suspended {
+			resume()
+		}
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
 		began := time.Now()

@@ -52,9 +52,7 @@ func runFault(applet string) error {
 
 // runDisk serves the data directory of its machine from a lying disk.
 func runDisk(out *os.File) error {
-	if err := priority.Raise(); err != nil { // a real file system works with the priority of the node that calls it
-		return fmt.Errorf("raise the priority of the lying disk: %w", err)
-	}
+	_ = priority.Raise() // a real file system has the priority of the node that calls it; if this fails, so does the node's
 	return lyingfs.Serve(backingDir, dataDir, diskAddress, func() {
 		_ = json.NewEncoder(out).Encode(report{Ready: true}) // pid 1 waits for it
 		out.Close()

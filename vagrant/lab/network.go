@@ -21,7 +21,7 @@ const (
 
 func hostLink(lab string) string { return lab + "0" }
 
-// inNamespace runs fn with a netlink socket in the process's network namespace.
+// inNamespace runs fn with a socket of rtnetlink(7) in the process's network namespace.
 func inNamespace(p process, fn func(*netlink.Handle, netns.NsHandle) error) error {
 	ns, err := netns.GetFromPid(p.Pid)
 	if err != nil {
