@@ -102,7 +102,7 @@ var Scenarios = []Scenario{
 		{At: 1 * s, Every: 32 * s, Do: Partition, On: "follower / leader", Bypassed: true, For: 12 * s},
 		{At: 14 * s, Every: 32 * s, Do: Partition, On: "leader / follower", Bypassed: true, For: 3 * s},
 		{At: 19 * s, Every: 32 * s, Do: Partition, On: "master / ms1", Bypassed: true, For: 12 * s}}, false, true},
-	{"restart-all", "the services are restarted gracefully, one after the other, as in an upgrade", 25 * s, []Step{
+	{"restart-all", "the services are restarted gracefully, one after the other, as in an upgrade", 26 * s, []Step{
 		{At: 1 * s, Every: 3500 * time.Millisecond, Do: restart, On: "next"}}, false, false},
 	{"slow-links", "a master and an agent have slow network links", 28 * s, []Step{
 		{At: 2 * s, Do: fault.SlowLink, On: "follower ms2", For: 20 * s, Spec: Spec{Rate: 100_000}}}, false, true},

@@ -23,8 +23,8 @@ type throttle struct {
 	mu        sync.Mutex
 	added     time.Duration
 	suspended bool
-	sum       time.Duration // of added, after each look at the host
-	looks     int
+	sum       time.Duration // of added, after each sample
+	samples   int
 }
 
 // run follows the host's processor time until ctx ends. times is pressure.ProcessorTime.
@@ -50,7 +50,7 @@ func (t *throttle) adjust(idle float64) {
 		t.added = max(t.added-throttleStep, 0)
 	}
 	t.sum += t.added
-	t.looks++
+	t.samples++
 }
 
 // suspend gives the clients their full rate until resume is called, for scenarios that test the cluster under a high load.
@@ -75,5 +75,5 @@ func (t *throttle) pause() time.Duration {
 func (t *throttle) mean() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.sum / time.Duration(max(t.looks, 1))
+	return t.sum / time.Duration(max(t.samples, 1))
 }
