@@ -130,7 +130,10 @@ failed; the backup has the others. A directory for the repository must exist alr
 		if c, err := a.client(); err == nil && *wait > 0 {
 			a.awaitVolumes(cmd.Context(), c, *wait)
 		}
-		req.Keep, req.Existing = *keep, *existing || !cmd.Flags().Changed("existing") && isScheduled(req.Repository)
+		req.Keep, req.Existing = *keep, *existing
+		if !cmd.Flags().Changed("existing") {
+			req.Existing = isScheduled(req.Repository) || a.isExpected(cmd.Context(), req.Repository)
+		}
 		out, err := a.backupNow(cmd, req)
 		return cmp.Or(err, incomplete(out))
 	}

@@ -243,6 +243,12 @@ func (a *app) client() (*Client, error) {
 	return c, err
 }
 
+// usesOwnNode reports whether client connects to the node of this machine.
+func (a *app) usesOwnNode() bool {
+	c, err := a.client()
+	return err == nil && c.addr == "unix://"+DefaultSocket
+}
+
 // warnStale says how old a response is that no leader has confirmed.
 func (a *app) warnStale(asOf string) {
 	since := "before it started"

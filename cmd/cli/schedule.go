@@ -84,6 +84,10 @@ lost or leaves, run the command on another.`,
 		if off {
 			return a.endSchedule(cmd)
 		}
+		if !a.usesOwnNode() {
+			return model.Errorf(model.CodeInvalid, "backups cannot be scheduled from another machine").Because("the timer would be on this one").
+				Try("run the command on a master, without --address and --lab")
+		}
 		if !hasSystemd() {
 			return model.Errorf(model.CodeUnavailable, "this machine does not run systemd").Try("make a first backup, and have cron run: appliance backup create REPOSITORY --existing --keep 30 --password-file FILE")
 		}
@@ -153,7 +157,7 @@ func checkSchedule(where, at string, keep int) (every time.Duration, err error) 
 }
 
 func writeSchedule(ctx context.Context, req api.BackupRequest, at string) error {
-	self, err := os.Executable()
+	binary, err := nodeBinary(unitFile)
 	if err != nil {
 		return err
 	}
@@ -163,15 +167,15 @@ func writeSchedule(ctx context.Context, req api.BackupRequest, at string) error 
 	if err := errors.Join(durable.Write(backupSecret, []byte(req.Password+"\n")), durable.Write(backupEnv, []byte(s3File(req.S3)))); err != nil {
 		return err
 	}
-	if err := errors.Join(writeUnit(unitPath(".service"), []byte(backupServiceUnit(self, req.Repository, req.Keep))),
+	if err := errors.Join(writeUnit(unitPath(".service"), []byte(backupServiceUnit(binary, req.Repository, req.Keep))),
 		writeUnit(unitPath(".timer"), fmt.Appendf(nil, backupTimer, at))); err != nil {
 		return err
 	}
 	return systemctl(ctx, []string{"daemon-reload"}, []string{"enable", "--now", backupUnit + ".timer"}, []string{"restart", backupUnit + ".timer"})
 }
 
-func backupServiceUnit(self, where string, keep int) string {
-	return fmt.Sprintf(backupService, self, keep, backupSecret, backupEnv, strings.ReplaceAll(where, "%", "%%"))
+func backupServiceUnit(binary, where string, keep int) string {
+	return fmt.Sprintf(backupService, binary, keep, backupSecret, backupEnv, strings.ReplaceAll(where, "%", "%%"))
 }
 
 // isScheduled reports whether this machine has a timer for a repository. If that is missing, its disk may not be mounted.
@@ -180,10 +184,15 @@ func isScheduled(where string) bool {
 	return namesRepository(string(unit), where)
 }
 
+// isExpected is isScheduled for all masters of the cluster. An older version does not say.
+func (a *app) isExpected(ctx context.Context, where string) bool {
+	var schedule api.BackupSchedule
+	c, err := a.client()
+	return err == nil && c.Get(ctx, "/backups/schedule", &schedule) == nil && backup.SameRepository(schedule.Where, where)
+}
+
 func namesRepository(unit, where string) bool {
-	_, command, _ := strings.Cut(unit, "\nExecStart=")
-	command, _, _ = strings.Cut(command, "\n")
-	_, last, _ := strings.CutLast(command, " ")
+	_, last, _ := strings.CutLast(execStart(unit), " ")
 	return backup.SameRepository(strings.ReplaceAll(last, "%%", "%"), where)
 }
 
@@ -204,7 +213,7 @@ func (a *app) expectBackups(cmd *cobra.Command, every time.Duration, where strin
 
 // endSchedule also works on a machine without the timer: the master that had it may be gone.
 func (a *app) endSchedule(cmd *cobra.Command) error {
-	here := hasTimer()
+	here := a.usesOwnNode() && hasTimer()
 	done := "the doctor expects no more scheduled backups; if another master has the timer, run this there, too"
 	if here {
 		if err := removeTimer(cmd.Context(), backupSecret, backupEnv); err != nil {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -14,9 +15,12 @@ import (
 	"testing"
 	"time"
 
+	"appliance/node/api"
 	"appliance/node/backup/restic"
 	"appliance/raft/model"
 	"appliance/raft/needs"
+
+	"github.com/spf13/cobra"
 )
 
 func TestBackupUnits(t *testing.T) {
@@ -98,11 +102,81 @@ func TestMissedBackupWaitsForTheCluster(t *testing.T) {
 	t.Setenv(passwordEnv, "long enough")
 	_, line, _ := strings.Cut(backupServiceUnit("appliance", "/mnt/backup", 1), "ExecStart=appliance backup create")
 	cmd := (&app{address: srv.URL, out: io.Discard, errOut: io.Discard}).backupCreateCmd()
-	cmd.SetArgs(append(strings.Fields(line), "--password-file="))
-	cmd.SilenceUsage, cmd.SilenceErrors = true, true
-	if err := cmd.ExecuteContext(t.Context()); backups.Load() != 1 {
+	if err := execute(t, cmd, append(strings.Fields(line), "--password-file=")...); backups.Load() != 1 {
 		t.Errorf("%d backups: %v", backups.Load(), err)
 	}
+}
+
+// The timer, and the password with it, would be on a machine where it can make no backup.
+func TestNoScheduleFromAnotherMachine(t *testing.T) {
+	srv := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { t.Errorf("the master got %s", r.URL.Path) }))
+	defer srv.Close()
+	t.Setenv(passwordEnv, "long enough")
+	for _, address := range []string{srv.URL, "unix:///run/forwarded.sock"} {
+		err := execute(t, (&app{address: address}).backupScheduleCmd(), "/mnt/backup")
+		if model.CodeOf(err) != model.CodeInvalid || !strings.Contains(err.Error(), "another machine") {
+			t.Errorf("%s: %v", address, err)
+		}
+	}
+}
+
+// A new repository in an empty mount point would get all later backups of the timer, too.
+func TestNoNewRepositoryInPlaceOfTheScheduledOne(t *testing.T) {
+	t.Setenv(passwordEnv, "long enough")
+	for _, c := range []struct {
+		scheduled, args string
+		existing        bool
+	}{
+		{"/mnt/backup", "/mnt/backup/", true},
+		{"/mnt/backup", "/mnt/backup --existing=false", false},
+		{"/mnt/backup", "/mnt/other", false},
+		{"", "/mnt/backup", false}, // a master of an older version
+	} {
+		got := make(chan api.BackupRequest, 1)
+		mux := http.NewServeMux()
+		mux.HandleFunc("POST "+api.Prefix+"/backups", func(_ http.ResponseWriter, r *http.Request) {
+			var req api.BackupRequest
+			_ = json.NewDecoder(r.Body).Decode(&req) // the comparison fails
+			got <- req
+		})
+		if c.scheduled != "" {
+			mux.HandleFunc("GET "+api.Prefix+"/backups/schedule", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintf(w, `{"where": %q}`, c.scheduled) })
+		}
+		srv := httptest.NewServer(mux)
+		err := execute(t, (&app{address: srv.URL}).backupCreateCmd(), strings.Fields(c.args)...)
+		srv.Close()
+		close(got)
+		if req := <-got; req.Repository == "" || req.Existing != c.existing {
+			t.Errorf("%+v: the master got %+v: %v", c, req, err)
+		}
+	}
+}
+
+func TestTimerRunsTheBinaryOfTheNode(t *testing.T) {
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(t.TempDir(), "appliance.service")
+	for text, want := range map[string]string{
+		fmt.Sprintf(unit, "/opt/appliance"):                     "/opt/appliance",
+		"[Service]\nExecStart=/opt/appliance run --log debug\n": "/opt/appliance",
+		"[Service]\nExecStart=/usr/bin/nice appliance run\n":    self,
+		"": self,
+	} {
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := nodeBinary(file); got != want || err != nil {
+			t.Errorf("%q: %s, %v; want %s", text, got, err, want)
+		}
+	}
+}
+
+func execute(t *testing.T, cmd *cobra.Command, args ...string) error {
+	cmd.SetArgs(args)
+	cmd.SilenceUsage, cmd.SilenceErrors = true, true
+	return cmd.ExecuteContext(t.Context())
 }
 
 func TestLongestTimeBetweenBackups(t *testing.T) {

@@ -53,6 +53,23 @@ func writeUnit(path string, text []byte) error {
 	return os.Chmod(path, 0o644)
 }
 
+// execStart returns the command line in the text of a unit.
+func execStart(unit string) string {
+	_, command, _ := strings.Cut(unit, "\nExecStart=")
+	command, _, _ = strings.Cut(command, "\n")
+	return command
+}
+
+// nodeBinary returns the program that the node's unit runs, which upgrades replace; this process may be of a download.
+// With a unit of another form it returns this program.
+func nodeBinary(unitFile string) (string, error) {
+	text, _ := os.ReadFile(unitFile) // empty without a unit
+	if words := strings.Fields(execStart(string(text))); len(words) > 1 && filepath.IsAbs(words[0]) && words[1] == "run" {
+		return words[0], nil
+	}
+	return os.Executable()
+}
+
 // systemctl runs that program with each list of arguments, and then makes its changes durable, which it does not do itself.
 func systemctl(ctx context.Context, calls ...[]string) error {
 	for _, args := range calls {

@@ -31,10 +31,18 @@ type BackupRequest struct {
 }
 
 // BackupSchedule is the body of POST /backups/schedule, which tells the doctor what to expect. The answer is the
-// previous one.
+// previous one; that to GET is the present one.
 type BackupSchedule struct {
 	Every model.Duration `json:"every"`           // the longest time between two backups; 0: there is no schedule
 	Where string         `json:"where,omitempty"` // the repository
+}
+
+func backupSchedule(_ *http.Request, snap *state.Snapshot) (any, error) {
+	var out BackupSchedule
+	for c := range state.Clusters.All(snap) {
+		out = BackupSchedule{Every: c.BackupEvery, Where: c.Scheduled.Where}
+	}
+	return out, nil
 }
 
 func (s *Server) expectBackups(ctx context.Context, in *BackupSchedule) (any, error) {
@@ -77,6 +85,7 @@ type Step struct {
 }
 
 func (s *Server) backupRoutes() {
+	s.getFor(operator, "/backups/schedule", backupSchedule)
 	s.operate("/backups/schedule", s.expectBackups)
 	s.steps("/backups", func(ctx context.Context, req *BackupRequest, report func(string)) (any, error) {
 		if req.Keep < 0 {

@@ -48,6 +48,10 @@ func TestBackupElsewhereDoesNotHideAFailedSchedule(t *testing.T) {
 		if got := slices.Collect(state.Clusters.All(h.Store.Snapshot()))[0].Scheduled; got.Where != want.Where || !got.At.Equal(want.At) || got.Failed != want.Failed {
 			t.Errorf("%+v, want %+v", got, want)
 		}
+		var told api.BackupSchedule
+		if resp := h.call(t, http.MethodGet, "/backups/schedule", "", &told); resp.StatusCode != http.StatusOK || told.Where != want.Where {
+			t.Errorf("GET: status %d, %+v, want %q", resp.StatusCode, told, want.Where)
+		}
 	}
 	h.Must(&command.RecordBackup{At: first.Add(time.Hour), Where: "sftp://far/b", Failed: "no login"})
 	h.Must(&command.RecordBackup{At: first.Add(2 * time.Hour), Where: "/mnt/near"})

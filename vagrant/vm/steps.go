@@ -98,7 +98,8 @@ func (t *test) firstMaster(ctx context.Context, g *guest) error {
 	}
 	if err := t.steps(ctx, g, []step{
 		{"systemctl is-enabled appliance && systemctl show -p Delegate --value appliance | grep yes && appliance kv put before backup", "the unit is enabled and has its own control groups"},
-		{"echo secret123 >/root/password && mkdir /var/backup && appliance backup schedule /var/backup --at weekly --keep 3 --password-file /root/password", "appliance backup schedule has made the first backup"},
+		{"echo secret123 >/root/password && mkdir /var/backup && cp $(command -v appliance) /root/download && " +
+			"/root/download backup schedule /var/backup --at weekly --keep 3 --password-file /root/password && rm /root/download", "appliance backup schedule has made the first backup"},
 	}); err != nil {
 		return err
 	}
