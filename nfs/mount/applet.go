@@ -57,7 +57,7 @@ func runApplet(ready *os.File) error {
 		return err
 	}
 	defer unlock()
-	log := slog.New(slog.NewTextHandler(os.Stderr, nil)).With("volume", s.Volume, "target", s.Target)
+	log := slog.New(slog.NewTextHandler(shortLog{os.Stderr, s.logFile()}, nil)).With("volume", s.Volume, "target", s.Target)
 	if s.Pin == "" {
 		err = reachable(s)
 	}
