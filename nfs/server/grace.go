@@ -63,8 +63,8 @@ func (x *export) take(ino store.Ino) {
 	}
 }
 
-// relaxGrace lets the clients that have reclaimed go on, if all others are on nodes that do not answer. Those can still reclaim
-// the files that nobody has taken. That is known only in memory, so they cannot after the next restart.
+// relaxGrace lets the clients that have reclaimed, or may not, go on, if all others are on nodes that do not answer. Those can
+// still reclaim the files that nobody has taken. That is known only in memory, so they cannot after the next restart.
 func (x *export) relaxGrace() {
 	delegated := x.awaited.Load() || x.delegation.Load() != nil // that client may have changes to any file
 	if !x.strictGrace() || delegated || x.o.Alive == nil {
@@ -76,7 +76,7 @@ func (x *export) relaxGrace() {
 			return
 		}
 	}
-	anyWaits := slices.ContainsFunc(slices.Collect(maps.Values(x.owners)), func(c *client) bool { return c.reclaimed })
+	anyWaits := slices.ContainsFunc(slices.Collect(maps.Values(x.owners)), func(c *client) bool { return c.reclaimed || c.late })
 	if !anyWaits || x.unlistAbsent() != nil {
 		return
 	}

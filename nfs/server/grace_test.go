@@ -787,6 +787,33 @@ func TestSilentNodeSendsNothingAgainAfterALostLock(t *testing.T) {
 	})
 }
 
+// Two nodes are silent in turn. The first has nothing to reclaim any more, and says so only when it has opened its files again.
+func TestNodeThatWasSilentDoesNotWaitForTheNext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTimelessRig(t)
+		var silent atomic.Value
+		silent.Store("a")
+		r.o.Alive = func(node string) bool { return node != silent.Load() }
+		a, b := r.host("a"), r.host("b")
+		f := r.file(a.Client, "f")
+		r.file(b.Client, "f")
+		a.cut()
+		r.crash()
+		r.lock(r.file(b.Client, "g"), nil)
+
+		b.cut()
+		defer b.heal()
+		silent.Store("b")
+		r.crash()
+		a.heal()
+		began := time.Now()
+		r.lock(f, nil)
+		if took := time.Since(began); took < strictTime || took > strictTime+2*time.Second {
+			t.Errorf("the host waited for %s", took)
+		}
+	})
+}
+
 // The grace period stays strict for a node that may return at any moment, and for one with changes that it has not sent.
 func TestGraceIsNotRelaxed(t *testing.T) {
 	for _, why := range []string{"its node answers", "it had the volume for itself"} {
