@@ -249,6 +249,19 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 	return p.copy.Receive(c)
 }
 
+// DisconnectStopped ends the connections of copies that have stopped, as after a scrub has found a file missing. The primary
+// connects again, and finds out whether it must make a new one. Without writes it would not notice, and the copy would
+// stay complete in the cluster's log.
+func (s *Server) DisconnectStopped() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range s.places {
+		if v := p.copy.Open(); p.conn != nil && v != nil && v.Err() != nil {
+			p.conn.Close()
+		}
+	}
+}
+
 // mayOpenCopy is called with the place's use held.
 func (s *Server) mayOpenCopy(name string) error {
 	if s.closed.Load() {

@@ -3,6 +3,7 @@ package volumes
 import (
 	"archive/tar"
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -81,6 +82,31 @@ func TestDamageOfVolumesAndCopies(t *testing.T) {
 	if err := other.server.Scrub(t.Context(), "data@1", 0); err != nil || !repaired(other) {
 		t.Errorf("the copy is not repaired: %v", err)
 	}
+}
+
+// The primary of a volume that nobody uses sends its copies nothing. One that has stopped must not stay complete.
+func TestStoppedCopyOfAnUnusedVolumeIsMadeAgain(t *testing.T) {
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	primary, other := all["mm1"], all["mm2"]
+	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1"}}})
+	volume := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "data") }
+	data := bytes.Repeat([]byte("data"), 2048)
+	eventually(t, "served", func() bool { return primary.write(t, volume(), "f", data) == nil })
+	c.Must(&command.MoveVolume{Name: "data", Epoch: 1, Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}})
+	eventually(t, "two complete copies", func() bool { return len(volume().InSync) == 2 })
+
+	dir := filepath.Join(other.dir, "data@1", "store")
+	if err := errors.Join(os.RemoveAll(dir+"/data"), os.RemoveAll(dir+"/sums")); err != nil {
+		t.Fatal(err)
+	}
+	if err := other.server.Scrub(t.Context(), "data@1", 0); !errors.Is(err, store.ErrFailed) {
+		t.Fatal("the check of a copy without files:", err)
+	}
+	eventually(t, "the copy is made again", func() bool {
+		got, _ := os.ReadFile(dir + "/data/02/2")
+		return bytes.Equal(got, data) && len(volume().InSync) == 2
+	})
 }
 
 // One file that cannot be read must not keep the others in the volume, nor be copied with other data.
