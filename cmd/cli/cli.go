@@ -4,6 +4,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -243,10 +244,16 @@ func (a *app) client() (*Client, error) {
 	return c, err
 }
 
-// usesOwnNode reports whether client connects to the node of this machine.
-func (a *app) usesOwnNode() bool {
-	c, err := a.client()
-	return err == nil && c.addr == "unix://"+DefaultSocket
+// onlyHere is for commands that change the machine on which they run. It fails if the user has named a node, and so
+// means another one. Afterwards client connects to no lab.
+func (a *app) onlyHere(cmd *cobra.Command) error {
+	const own = "unix://" + DefaultSocket
+	if named := cmp.Or(a.lab, a.address); named != "" && named != own {
+		return model.Errorf(model.CodeInvalid, "%s works only on the machine where it runs", cmd.CommandPath()).Because("you have named the node %s", named).
+			Try("run it on that machine, without --address, --lab and their variables (APPLIANCE_ADDR, APPLIANCE_LAB)")
+	}
+	a.address = own
+	return nil
 }
 
 // warnStale says how old a response is that no leader has confirmed.

@@ -311,6 +311,9 @@ func (a *app) leaveCmd() *cobra.Command {
 		Long:  "Remove this machine from the cluster: its instances move to other nodes and finish\ntheir requests, the service stops, and its copies of images and volumes are\ndeleted. This requires --accept-risk=lose-local-data. Without systemd it\ncannot stop the service: do that when it says so, and repeat the command.\n\nIf the service runs and the cluster has other masters, it refuses if only this machine\nhas an image or the latest data of a volume, or if the others would have no majority,\nunless you write --accept-risk=lose-volumes instead.",
 		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := a.onlyHere(cmd); err != nil {
+				return err
+			}
 			if risk != api.RiskLoseLocalData && risk != api.RiskLoseVolumes {
 				return model.Errorf(model.CodeDenied, "leaving deletes this machine's data").
 					Because("its local volumes are lost, and all volumes if it is the only master").Try("to confirm: appliance leave --accept-risk=lose-local-data")
@@ -318,7 +321,7 @@ func (a *app) leaveCmd() *cobra.Command {
 			if os.Geteuid() != 0 {
 				return model.Errorf(model.CodeDenied, "only root can do that").Try("run the command with sudo")
 			}
-			if err := a.announceLeave(cmd.Context(), "unix://"+DefaultSocket, api.LeaveRequest{LoseVolumes: risk == api.RiskLoseVolumes}); err != nil {
+			if err := a.announceLeave(cmd.Context(), a.address, api.LeaveRequest{LoseVolumes: risk == api.RiskLoseVolumes}); err != nil {
 				return err
 			}
 			if err := a.stopService(cmd.Context()); err != nil {

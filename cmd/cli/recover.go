@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -59,7 +60,7 @@ in its directory "volumes", as .before-recovery-TIME-VOLUME.`,
   appliance recover --undo`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := config.NeedRoot(); err != nil {
+			if err := cmp.Or(a.onlyHere(cmd), config.NeedRoot()); err != nil {
 				return err
 			}
 			switch {

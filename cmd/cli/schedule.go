@@ -84,9 +84,8 @@ lost or leaves, run the command on another.`,
 		if off {
 			return a.endSchedule(cmd)
 		}
-		if !a.usesOwnNode() {
-			return model.Errorf(model.CodeInvalid, "backups cannot be scheduled from another machine").Because("the timer would be on this one").
-				Try("run the command on a master, without --address and --lab")
+		if err := a.onlyHere(cmd); err != nil {
+			return err
 		}
 		if !hasSystemd() {
 			return model.Errorf(model.CodeUnavailable, "this machine does not run systemd").Try("make a first backup, and have cron run: appliance backup create REPOSITORY --existing --keep 30 --password-file FILE")
@@ -213,7 +212,7 @@ func (a *app) expectBackups(cmd *cobra.Command, every time.Duration, where strin
 
 // endSchedule also works on a machine without the timer: the master that had it may be gone.
 func (a *app) endSchedule(cmd *cobra.Command) error {
-	here := a.usesOwnNode() && hasTimer()
+	here := hasTimer() && a.onlyHere(cmd) == nil // else it may be that of another cluster
 	done := "the doctor expects no more scheduled backups; if another master has the timer, run this there, too"
 	if here {
 		if err := removeTimer(cmd.Context(), backupSecret, backupEnv); err != nil {

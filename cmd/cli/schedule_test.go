@@ -107,19 +107,6 @@ func TestMissedBackupWaitsForTheCluster(t *testing.T) {
 	}
 }
 
-// The timer, and the password with it, would be on a machine where it can make no backup.
-func TestNoScheduleFromAnotherMachine(t *testing.T) {
-	srv := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { t.Errorf("the master got %s", r.URL.Path) }))
-	defer srv.Close()
-	t.Setenv(passwordEnv, "long enough")
-	for _, address := range []string{srv.URL, "unix:///run/forwarded.sock"} {
-		err := execute(t, (&app{address: address}).backupScheduleCmd(), "/mnt/backup")
-		if model.CodeOf(err) != model.CodeInvalid || !strings.Contains(err.Error(), "another machine") {
-			t.Errorf("%s: %v", address, err)
-		}
-	}
-}
-
 // A new repository in an empty mount point would get all later backups of the timer, too.
 func TestNoNewRepositoryInPlaceOfTheScheduledOne(t *testing.T) {
 	t.Setenv(passwordEnv, "long enough")

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -50,7 +51,7 @@ masters' network. With --vip none they share no address any more.`,
 			case !own:
 				return model.Errorf(model.CodeInvalid, "nothing to set").Try("name --advertise, --role, --https, --masters or --vip")
 			}
-			if err := config.NeedRoot(); err != nil {
+			if err := cmp.Or(a.onlyHere(cmd), config.NeedRoot()); err != nil {
 				return err
 			}
 			c, runs, err := config.Set(data, config.DefaultRun, ch)

@@ -60,11 +60,14 @@ runs again, and the command says why.
 "systemctl reload appliance" does the same with the binary that is in place.`,
 		Example: "  sudo ./appliance upgrade install",
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := a.onlyHere(cmd); err != nil {
+				return err
+			}
 			self, err := os.Executable()
 			if err != nil {
 				return err
 			}
-			c, err := NewClient("unix://"+DefaultSocket, "")
+			c, err := NewClient(a.address, "")
 			if err != nil {
 				return err
 			}
