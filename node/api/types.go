@@ -76,6 +76,7 @@ type VolumeView struct {
 	model.VolumeStatus          // only in the response to GET /volumes, and on the overview page
 	PrimaryName        string   `json:"primaryName"`
 	InSyncNames        []string `json:"inSyncNames,omitempty"`
+	Away               []string `json:"away,omitempty"`    // those of InSyncNames that do not answer
 	Alive              bool     `json:"alive"`             // the primary
 	Removed            bool     `json:"removed,omitempty"` // the primary, from the cluster
 }

@@ -295,12 +295,18 @@ func (s *Server) withStatus(ctx context.Context, views []VolumeView) []VolumeVie
 
 func (s *Server) volumeViews(snap *state.Snapshot) []VolumeView {
 	out := []VolumeView{}
+	alive := func(id string) bool {
+		n := state.Nodes.Get(snap, id)
+		return n != nil && n.Status != model.NodeLeft && n.Status != model.NodeDown && s.Cluster.Alive(id)
+	}
 	for v := range state.Volumes.All(snap) {
 		view, n := VolumeView{Volume: v, PrimaryName: state.NodeName(snap, v.Primary)}, state.Nodes.Get(snap, v.Primary)
-		view.Removed = n == nil || n.Status == model.NodeLeft
-		view.Alive = !view.Removed && n.Status != model.NodeDown && s.Cluster.Alive(n.ID)
+		view.Alive, view.Removed = alive(v.Primary), n == nil || n.Status == model.NodeLeft
 		for _, id := range v.InSync {
 			view.InSyncNames = append(view.InSyncNames, state.NodeName(snap, id))
+			if !alive(id) { // it leaves the set only at the next write
+				view.Away = append(view.Away, state.NodeName(snap, id))
+			}
 		}
 		out = append(out, view)
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -55,8 +56,11 @@ func (v VolumeView) State() string {
 	if full, figures := doctor.QuotaOf(v.Volume, v.VolumeStatus).State(); full != "" {
 		text = full + ": " + figures
 	}
-	if len(v.InSync) < len(v.Members) {
-		text += fmt.Sprintf(", %d of %d copies", len(v.InSync), len(v.Members))
+	if there := len(v.InSync) - len(v.Away); there < len(v.Members) {
+		text += fmt.Sprintf(", %d of %d copies", there, len(v.Members))
+	}
+	if len(v.Away) > 0 {
+		text += " (away: " + strings.Join(v.Away, ", ") + ")"
 	}
 	return text
 }

@@ -144,6 +144,20 @@ func TestVolumeOfANodeThatIsGone(t *testing.T) {
 	}
 }
 
+// Without writes it stays in the set of complete ones.
+func TestCopyOfANodeThatIsDownIsNotCounted(t *testing.T) {
+	h := newFixture(t)
+	raiseLevel(h)
+	both := []string{"id-mm1", "id-ms1"}
+	h.Must(&command.PutVolume{Volume: model.Volume{Name: "data", Primary: "id-mm1", InSync: both, Members: both}})
+	h.Must(&command.SetNodeStatus{Node: "id-ms1", Status: model.NodeDown, At: time.Now()})
+	var list []api.VolumeView
+	h.call(t, "GET", "/volumes", "", &list)
+	if list[0].UsedBytes = new(uint64); list[0].State() != "ok, 1 of 2 copies (away: ms1)" {
+		t.Errorf("%s: %+v", list[0].State(), list)
+	}
+}
+
 func TestWhyWithUnreachableInstances(t *testing.T) {
 	h := newFixture(t)
 	h.why(t, func(*model.TaskStatus) {})
