@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"syscall"
 	"time"
 )
 
@@ -68,7 +67,7 @@ func (v *Volume) ReadLog(after, to uint64, emit func(frames []byte, last uint64)
 			break
 		}
 		after, err = readPieces(s.path, after, min(to, s.last), emit)
-		if err == nil && after < min(to, s.last) || errors.Is(err, syscall.EIO) {
+		if err == nil && after < min(to, s.last) || isUnreadable(err) {
 			v.badSegment.Store(max(s.first, v.badSegment.Load()))
 			v.o.Log.Warn("volume: a log segment is damaged; check the disk", "path", s.path, "after", after)
 			return fmt.Errorf("log segment %s is damaged after record %d; it is being replaced, so try again", s.path, after)

@@ -65,6 +65,11 @@ func isDamage(err error) bool {
 	return errors.As(err, &damaged)
 }
 
+// isUnreadable reports whether an error is that of a bad sector, or of ext4 or XFS for a damaged inode or extent.
+func isUnreadable(err error) bool {
+	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EUCLEAN) || errors.Is(err, syscall.EBADMSG)
+}
+
 // Damage describes a file with a wrong checksum or an unreadable sector.
 type Damage struct{ File, Why, Fix string }
 
@@ -84,7 +89,7 @@ func (fs *files) damage(ino Ino, blocks ...uint64) Damage {
 func (fs *files) check(ino Ino, f *file, size, off uint64, buf []byte) error {
 	err := fs.read(ino, f, size, off, buf)
 	switch {
-	case !errors.Is(err, syscall.EIO) || isDamage(err):
+	case !isUnreadable(err) || isDamage(err):
 		return err
 	case uint64(len(buf)) <= sumBlock-off%sumBlock:
 		return &damagedError{fs.damage(ino, off/sumBlock), ino, off / sumBlock}
@@ -99,7 +104,7 @@ func (fs *files) check(ino Ino, f *file, size, off uint64, buf []byte) error {
 
 // remains reads what is left of a damaged block: zeros if the disk cannot read it.
 func (fs *files) remains(ino Ino, f *file, size, off uint64, buf []byte) error {
-	if err := fs.fill(ino, f, size, off, buf); !errors.Is(err, syscall.EIO) {
+	if err := fs.fill(ino, f, size, off, buf); !isUnreadable(err) {
 		return err
 	}
 	clear(buf)

@@ -12,9 +12,11 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/nfs/proto"
+	"appliance/raft/needs"
 )
 
 // blocksOf is Options.Others with one other copy.
@@ -279,6 +281,49 @@ func TestUnreadableBlocksStopNoScrub(t *testing.T) {
 	if d := v.Damaged(); len(d) > 0 || !bytes.Equal(content(t, v, ino), data) {
 		t.Errorf("not repaired: %v", d)
 	}
+}
+
+// ext4 has errors of its own for that, not EIO.
+func TestDestroyedInodeStopsNoScrub(t *testing.T) {
+	for _, kind := range []string{"data", "sums"} {
+		disk := needs.NewPoweredDisk(t, 64<<20)
+		v, ino, data := filled(t, disk.Dir+"/v")
+		later := create(t, v, "later")
+		put(t, v, later, 0, data)
+		if err := v.Close(); err != nil {
+			t.Fatal(err)
+		}
+		path := map[string]string{"data": v.files.path(ino), "sums": v.files.sumPath(ino)}[kind]
+		disk.ClearInode(strings.TrimPrefix(path, disk.Dir))
+		if _, err := os.Stat(path); err == nil || errors.Is(err, syscall.EIO) {
+			t.Fatalf("%s: %v", path, err)
+		}
+		flip(t, v.files.path(later), 1)
+		v = open(t, disk.Dir+"/v", Options{})
+		if err := v.Scrub(t.Context(), 0); err != nil || len(v.Damaged()) != 2 || v.Err() != nil {
+			t.Errorf("without its %s: %v, reported are %v", kind, err, v.Damaged())
+		}
+		v.Close()
+	}
+}
+
+// Otherwise nobody would notice before the table is needed.
+func TestScrubReplacesADamagedSnapshot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		v, ino, data := filled(t, dir)
+		flip(t, dir+"/"+snapshotName, 20)
+		if err := v.Scrub(t.Context(), 0); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		crash(v)
+		v = open(t, dir, Options{})
+		defer v.Close()
+		if !bytes.Equal(content(t, v, ino), data) {
+			t.Error("the data differs")
+		}
+	})
 }
 
 // If the file system cannot read where the blocks of a file are, lseek(2) fails, too.

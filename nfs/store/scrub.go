@@ -82,6 +82,7 @@ func (v *Volume) Scrub(ctx context.Context, every time.Duration) (err error) {
 			return nil
 		}
 		s.Began, s.Ino, s.Off = v.o.Now(), Root, 0
+		v.renew.Store(true) // nothing reads the snapshot before the next Open, when its table is not in memory any more
 	}
 	buf, cost, saved := make([]byte, scrubPiece), 0, time.Now()
 	for _, ino := range v.filesFrom(s.Ino) {

@@ -144,7 +144,7 @@ func (v *Volume) runEnd(ino Ino, off, end uint64) (hole, next uint64, err error)
 // extent is Extent. Called with the file's mu held, and without postponed data.
 func (fs *files) extent(ino Ino, f *file, size, off, end uint64) (from, to uint64, err error) {
 	h, err := fs.handle(ino, f, size, false)
-	if err != nil && !errors.Is(err, syscall.EIO) {
+	if err != nil && !isUnreadable(err) {
 		return 0, 0, err
 	}
 	if err == nil {

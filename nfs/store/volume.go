@@ -70,6 +70,7 @@ type Volume struct {
 
 	checkpointing sync.Mutex    // held during one; locked before all others
 	replayed      atomic.Int64  // about the bytes of log from before Open, until the first checkpoint
+	renew         atomic.Bool   // a scrub wants a new snapshot
 	badSegment    atomic.Uint64 // first LSN of the last segment in which ReadLog has found damage; 0: none
 
 	summedAt    atomic.Uint64 // no block with a valid stored checksum has changed after this LSN
@@ -209,6 +210,15 @@ func (v *Volume) close(ctx context.Context) error {
 	return err
 }
 
+// CheckDir stops the volume if its directory was removed or replaced, or its disk unmounted. One that is not changed would not notice.
+func (v *Volume) CheckDir() {
+	now, err := os.Stat(v.dir)
+	own, closed := v.lock.Stat() // later, since the directory may be removed after Close
+	if closed == nil && v.Err() == nil && (errors.Is(err, os.ErrNotExist) || err == nil && !os.SameFile(now, own)) {
+		v.fail(errGone)
+	}
+}
+
 // lockDir fails if the volume in dir is open already: two logs would destroy it.
 func lockDir(dir string) (*os.File, error) {
 	d, err := os.Open(dir)
@@ -263,7 +273,7 @@ func (v *Volume) background(ctx context.Context) {
 
 // checkpointDue gets the time since the last one began.
 func (v *Volume) checkpointDue(since time.Duration) bool {
-	if v.badSegment.Load() > v.summedAt.Load() { // a replay would need it
+	if v.renew.Swap(false) || v.badSegment.Load() > v.summedAt.Load() { // a replay would need it
 		return true
 	}
 	size := v.wal.size() + v.replayed.Load()

@@ -42,11 +42,26 @@ func (d *PoweredDisk) Cut() {
 // Restart mounts what the disk had at Cut.
 func (d *PoweredDisk) Restart() {
 	d.t.Helper()
+	d.unmount()
+	d.mount()
+}
+
+// ClearInode is a power cut that destroys the inode of a file, and a restart. path is relative to Dir. Only for ext4.
+func (d *PoweredDisk) ClearInode(path string) {
+	d.t.Helper()
+	d.Cut()
+	d.unmount()
+	d.run("e2fsck", "-p", "-E", "journal_only", d.image) // or the journal would restore it
+	d.run("debugfs", "-w", "-R", "clri "+path, d.image)
+	d.mount()
+}
+
+func (d *PoweredDisk) unmount() {
+	d.t.Helper()
 	d.check(unix.Unmount(d.Dir, unix.MNT_DETACH))
 	// An open file or a mount namespace may keep the stopped file system, and mount would use that again for the same image.
 	d.run("cp", "--sparse=always", d.image, d.image+".new")
 	d.check(os.Rename(d.image+".new", d.image))
-	d.mount()
 }
 
 func fileSystem() string { return cmp.Or(os.Getenv("TEST_FILE_SYSTEM"), "ext4") }
