@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"appliance/nfs/buffer"
+	"appliance/nfs/rpc"
 	"appliance/nfs/store"
 	"appliance/raft/sleep"
 )
@@ -34,6 +35,9 @@ func (p *Primary) follow(ctx context.Context, node string) {
 func (p *Primary) copyTo(ctx context.Context, node string) error {
 	v, file := p.volume, p.file
 	c, err := p.Dial(ctx, node)
+	if errors.Is(err, rpc.ErrBadDisk) {
+		p.disown(node)
+	}
 	if err != nil {
 		return err
 	}

@@ -38,7 +38,7 @@ const (
 
 // Config of a Primary.
 type Config struct {
-	// Dial connects to a node and sends the hello line; the answer was ok.
+	// Dial connects to a node and sends the hello line; the answer was ok. After rpc.ErrBadDisk its copy does not count.
 	Dial func(ctx context.Context, node string) (net.Conn, error)
 	// Record stores in the cluster's log which other nodes have a complete copy. It returns when that is
 	// committed, or ErrMoved. Any other error means that it may be tried again.
@@ -414,7 +414,7 @@ func (p *Primary) recordAgain() {
 // there reports whether a copy is not lost. Called with mu held.
 func (p *Primary) there(node string) bool { return !p.lost[node] }
 
-// disown has a copy count no more that turns out to lack records, as after its disk was replaced.
+// disown has a copy count no more whose disk fails, or that turns out to lack records, as after its disk was replaced.
 func (p *Primary) disown(node string) {
 	p.mu.Lock()
 	counts := p.counted[node]

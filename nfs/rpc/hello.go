@@ -27,6 +27,9 @@ var ErrRefused = errors.New("volume refused")
 // may belong to another client. It also is an ErrRefused.
 var ErrFenced = fmt.Errorf("%w: fenced", ErrRefused)
 
+// ErrBadDisk is the refusal of a node that keeps no copies for now. It also is an ErrRefused.
+var ErrBadDisk = fmt.Errorf("%w: its disk hangs or fails", ErrRefused)
+
 // WriteHello sends the name of the connection's volume.
 func WriteHello(w io.Writer, volume string) error {
 	_, err := io.WriteString(w, hello+volume+"\n")
@@ -53,6 +56,8 @@ func WriteHelloReply(w io.Writer, refusal error) error {
 		kind := "error"
 		if errors.Is(refusal, ErrFenced) {
 			kind = "fenced"
+		} else if errors.Is(refusal, ErrBadDisk) {
+			kind = "bad-disk"
 		}
 		s = strings.NewReplacer("\n", " ", "\r", " ").Replace(fmt.Sprintf("%s %.900s", kind, refusal)) + "\n"
 	}
@@ -68,6 +73,9 @@ func ReadHelloReply(r io.Reader) error {
 	}
 	if line == "ok" {
 		return nil
+	}
+	if strings.HasPrefix(line, "bad-disk ") {
+		return ErrBadDisk
 	}
 	if why, ok := strings.CutPrefix(line, "fenced "); ok {
 		return fmt.Errorf("%w: %s", ErrFenced, why)

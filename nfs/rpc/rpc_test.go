@@ -45,6 +45,12 @@ func TestHello(t *testing.T) {
 	if err := ReadHelloReply(&b); !errors.Is(err, ErrRefused) || b.Len() != 0 {
 		t.Fatalf("got %v", err)
 	}
+	for _, refusal := range []error{ErrFenced, ErrBadDisk} {
+		WriteHelloReply(&b, refusal)
+		if err := ReadHelloReply(&b); !errors.Is(err, refusal) {
+			t.Errorf("got %v, want %v", err, refusal)
+		}
+	}
 }
 
 func FuzzDecodeCall(f *testing.F) {

@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"io/fs"
 	"iter"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -249,14 +251,15 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 	return p.copy.Receive(c)
 }
 
-// DisconnectStopped ends the connections of copies that have stopped, as after a scrub has found a file missing. The primary
-// connects again, and finds out whether it must make a new one. Without writes it would not notice, and the copy would
-// stay complete in the cluster's log.
-func (s *Server) DisconnectStopped() {
+// DisconnectFailed ends the connections of copies that have stopped, and of all if there is a DiskFault. The primary connects
+// again, and finds out what is wrong. Without writes it would not notice, and the copy would stay complete in the
+// cluster's log. It does not wait for the disk.
+func (s *Server) DisconnectFailed() {
+	badDisk := s.DiskFault() != nil
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range s.places {
-		if v := p.copy.Open(); p.conn != nil && v != nil && v.Err() != nil {
+		if v := p.copy.Open(); p.conn != nil && (badDisk || v != nil && v.Err() != nil) {
 			p.conn.Close()
 		}
 	}
@@ -324,6 +327,19 @@ func (s *Server) opened(name string) (*store.Volume, error) {
 		}
 	}
 	return nil, fmt.Errorf("%w: no copy of %s", ErrNoVolume, name)
+}
+
+// openedAll returns the volumes that this node serves, and its open copies.
+func (s *Server) openedAll() (out []*store.Volume) {
+	s.mu.Lock()
+	names := slices.Collect(maps.Keys(s.places))
+	s.mu.Unlock()
+	for _, name := range names {
+		if v, err := s.opened(name); err == nil {
+			out = append(out, v)
+		}
+	}
+	return out
 }
 
 // Block returns a block of a file as this node has it.

@@ -20,7 +20,7 @@ const (
 
 // Probe makes a durable write to the disk, if this node has used it for volumes, and returns when that has ended. So Err knows
 // of a disk that hangs, wherever requests wait for it. Their own time would not tell: a good disk may need long to truncate
-// a large file. After Free has found a fault, an unused disk is probed, too.
+// a large file. After Free has found a fault, an unused disk is probed, too. It stops volumes and copies whose directory is gone.
 func (s *Server) Probe() {
 	s.mu.Lock()
 	unused := len(s.places) == 0
@@ -40,6 +40,9 @@ func (s *Server) writeProbe() {
 	now := time.Now()
 	s.probing.Store(&now)
 	defer s.probing.Store(nil)
+	for _, v := range s.openedAll() {
+		v.CheckDir()
+	}
 	f, err := os.OpenFile(filepath.Join(s.dir, probeFile), os.O_CREATE|os.O_WRONLY|syscall.O_DSYNC, 0o600)
 	if err == nil {
 		_, err = f.Write(make([]byte, probeBytes))

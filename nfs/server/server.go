@@ -259,16 +259,13 @@ func (s *Server) missing(name string) error {
 // Damaged lists damaged files of volumes and copies, and volumes that cannot be opened.
 func (s *Server) Damaged() (out []store.Damage) {
 	s.mu.Lock()
-	names := slices.Collect(maps.Keys(s.places))
 	for name, err := range s.bad {
 		out = append(out, store.Damage{File: filepath.Join(s.dir, name), Why: err.Error(),
 			Fix: "start all masters: a complete copy replaces this one by itself. If there is none: appliance backup restore REPOSITORY --volume NAME"})
 	}
 	s.mu.Unlock()
-	for _, name := range names {
-		if v, err := s.opened(name); err == nil {
-			out = append(out, v.Damaged()...)
-		}
+	for _, v := range s.openedAll() {
+		out = append(out, v.Damaged()...)
 	}
 	slices.SortFunc(out, func(a, b store.Damage) int { return strings.Compare(a.File, b.File) })
 	return out

@@ -282,6 +282,10 @@ func (v *Service) ServeCopy(c net.Conn, p wire.Peer) {
 	if err != nil {
 		return
 	}
+	if v.server.DiskFault() != nil {
+		_ = rpc.WriteHelloReply(c, rpc.ErrBadDisk)
+		return
+	}
 	if !v.current.Load() && !v.sync(context.Background()) { // an old state may name a primary that would replace a newer copy
 		_ = rpc.WriteHelloReply(c, errors.New("this master has no current state yet"))
 		return

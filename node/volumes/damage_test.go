@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -84,29 +85,68 @@ func TestDamageOfVolumesAndCopies(t *testing.T) {
 	}
 }
 
-// The primary of a volume that nobody uses sends its copies nothing. One that has stopped must not stay complete.
-func TestStoppedCopyOfAnUnusedVolumeIsMadeAgain(t *testing.T) {
+// unused returns two masters with complete copies of a volume that has a file, which nobody reads or writes.
+func unused(t *testing.T, data []byte) (all map[string]master, volume func() *model.Volume) {
 	c := commandtest.New()
-	all := masters(t, c, "mm1", "mm2")
-	primary, other := all["mm1"], all["mm2"]
+	all = masters(t, c, "mm1", "mm2")
 	c.Must(&command.PutVolume{Volume: model.Volume{Name: "data", ID: "1", Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1"}}})
-	volume := func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "data") }
-	data := bytes.Repeat([]byte("data"), 2048)
-	eventually(t, "served", func() bool { return primary.write(t, volume(), "f", data) == nil })
+	volume = func() *model.Volume { return state.Volumes.Get(c.Store.Snapshot(), "data") }
+	eventually(t, "served", func() bool { return all["mm1"].write(t, volume(), "f", data) == nil })
 	c.Must(&command.MoveVolume{Name: "data", Epoch: 1, Primary: "id-mm1", InSync: []string{"id-mm1"}, Members: []string{"id-mm1", "id-mm2"}})
 	eventually(t, "two complete copies", func() bool { return len(volume().InSync) == 2 })
+	return all, volume
+}
 
-	dir := filepath.Join(other.dir, "data@1", "store")
-	if err := errors.Join(os.RemoveAll(dir+"/data"), os.RemoveAll(dir+"/sums")); err != nil {
-		t.Fatal(err)
+// The primary of an unused volume sends its copies nothing. One that has lost data must not stay complete.
+func TestLostDataOfAnUnusedVolumeIsCopiedAgain(t *testing.T) {
+	t.Parallel()
+	data := bytes.Repeat([]byte("data"), 2048)
+	removeDir := func(_ *testing.T, m master) error { return os.Rename(m.dir+"/data@1", m.dir+"/.gone") }
+	for _, c := range []struct {
+		name, master string
+		lose         func(*testing.T, master) error
+	}{
+		{"files of a copy", "mm2", func(t *testing.T, m master) error {
+			err := errors.Join(os.RemoveAll(m.dir+"/data@1/store/data"), os.RemoveAll(m.dir+"/data@1/store/sums"))
+			_ = m.server.Scrub(t.Context(), "data@1", 0) // it stops the copy
+			return err
+		}},
+		{"directory of a copy", "mm2", removeDir},
+		{"directory of the primary", "mm1", removeDir},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			all, volume := unused(t, data)
+			if err := c.lose(t, all[c.master]); err != nil {
+				t.Fatal(err)
+			}
+			eventually(t, "the copy is made again", func() bool {
+				got, _ := os.ReadFile(all[c.master].dir + "/data@1/store/data/02/2")
+				return bytes.Equal(got, data) && len(volume().InSync) == 2
+			})
+		})
 	}
-	if err := other.server.Scrub(t.Context(), "data@1", 0); !errors.Is(err, store.ErrFailed) {
-		t.Fatal("the check of a copy without files:", err)
+}
+
+// Otherwise the master with the only good disk could leave.
+func TestCopyOfAnUnusedVolumeOnABadDiskIsNotComplete(t *testing.T) {
+	t.Parallel()
+	for name, spoil := range map[string]func(t *testing.T, probe string) (mend func()){
+		"hangs": func(t *testing.T, probe string) func() { _, end := hangAt(t, probe); return end },
+		"fails": func(t *testing.T, probe string) func() {
+			eventually(t, "it cannot be written", func() bool { return errors.Join(os.RemoveAll(probe), os.Mkdir(probe, 0o700)) == nil })
+			return func() { os.Remove(probe) }
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			all, volume := unused(t, []byte("data"))
+			mend := spoil(t, all["mm2"].dir+"/.probe")
+			eventually(t, "only the good copy is complete", func() bool { return slices.Equal(volume().InSync, []string{"id-mm1"}) })
+			mend()
+			eventually(t, "both are complete again", func() bool { return len(volume().InSync) == 2 })
+		})
 	}
-	eventually(t, "the copy is made again", func() bool {
-		got, _ := os.ReadFile(dir + "/data/02/2")
-		return bytes.Equal(got, data) && len(volume().InSync) == 2
-	})
 }
 
 // One file that cannot be read must not keep the others in the volume, nor be copied with other data.

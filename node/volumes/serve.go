@@ -241,7 +241,7 @@ func (v *Service) watchDisk(ctx context.Context) error {
 	all.Go(func() { v.watchPrimaries(ctx) })
 	var moving sync.Map // by identity; a move may wait for the same disk, in this master's copy of the cluster's log
 	for sleep.For(ctx, sleep.Next(watchEvery)) == nil {
-		v.server.DisconnectStopped()
+		v.server.DisconnectFailed()
 		snap := v.Store.Snapshot()
 		faults := v.faults(snap)
 		v.faulty.Store(&faults)

@@ -128,7 +128,12 @@ func TestVolumesLeaveAHungDiskWithoutAWriteToTheLog(t *testing.T) {
 	volumes := []func() *model.Volume{replicated(t, c, "one"), replicated(t, c, "two")}
 	hangAt(t, filepath.Join(all["mm1"].dir, ".probe"))
 	for _, volume := range volumes {
-		eventually(t, "it moves", func() bool { vol := volume(); return vol.Primary == "id-mm2" && len(vol.InSync) == 2 })
+		eventually(t, "it moves", func() bool { return all["mm2"].server.Serves(volume().Identity()) })
+		if all["mm2"].HasCopy(t.Context(), volume(), "id-mm1") == nil {
+			t.Error("the disk that hangs tells its position")
+		}
+		vol := volume() // as if that had counted until now
+		c.Must(&command.MoveVolume{Name: vol.Name, Epoch: vol.Epoch, Primary: vol.Primary, InSync: vol.Members, Members: vol.Members})
 		if err := all["mm2"].replace(t.Context(), volume(), "test"); err != nil || volume().Primary != "id-mm2" {
 			t.Error("it returns to the disk that hangs", err)
 		}
@@ -248,12 +253,14 @@ func TestProposalsEndWhenAVolumeIsOpenedAgain(t *testing.T) {
 	}
 }
 
-// Without writes, a copy on a disk that refuses them counts as complete. The probe may have noticed the disk, or not yet.
+// Without writes, a copy on a disk that refuses them counts as complete until its primary hears of that. The probe may have noticed the disk, or not yet.
 func TestIdleVolumeGoesToTheGoodCopy(t *testing.T) {
 	for _, broken := range []string{".probe", "data@1/store/epoch.tmp"} {
 		c := commandtest.New()
 		all := masters(t, c, "mm1", "mm2", "mm3")
 		bad, volume := all["mm2"], replicated(t, c, "data", "id-mm3")
+		bad.deaf.Lock()
+		t.Cleanup(bad.deaf.Unlock)
 		path := filepath.Join(bad.dir, broken)
 		eventually(t, "it cannot be written", func() bool { return errors.Join(os.RemoveAll(path), os.Mkdir(path, 0o700)) == nil })
 		if broken == ".probe" {
