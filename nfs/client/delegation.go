@@ -433,7 +433,7 @@ func (d *delegation) resume(client uint64) error {
 // refused, too. Called with mu held.
 func (d *delegation) spoilUntil(refused uint32) {
 	for _, ch := range d.queue {
-		if int32(ch.no-d.done) >= 0 && int32(ch.no-refused) <= 0 {
+		if d.outstanding(refused) && d.outstanding(ch.no) && int32(ch.no-refused) <= 0 {
 			d.c.spoil(uint64(ch.r.Ino), syscall.EIO)
 		}
 	}

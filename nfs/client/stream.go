@@ -338,10 +338,14 @@ func (d *delegation) sendAll() (last uint32) {
 	return d.next - 1
 }
 
+// outstanding reports whether a change, or one before it, has no reply. The number may be of any age, although they wrap.
+// Called with mu held.
+func (d *delegation) outstanding(no uint32) bool { return no-d.done < d.next-d.done }
+
 // deliver returns when the server has executed all writes to a file until now.
 func (d *delegation) deliver(by Caller, f *File) error {
 	d.mu.Lock()
-	for last := f.last; f.written && int32(last-d.done) >= 0; {
+	for last := f.last; f.written && d.outstanding(last); {
 		for d.sent < len(d.queue) {
 			d.c.wg.Go(d.batch(false, false).send)
 		}
@@ -349,7 +353,7 @@ func (d *delegation) deliver(by Caller, f *File) error {
 			return err
 		}
 	}
-	f.written = f.written && int32(f.last-d.done) >= 0
+	f.written = f.written && d.outstanding(f.last)
 	d.mu.Unlock()
 	return nil
 }

@@ -98,3 +98,36 @@ func TestChangesWaitOnlyUntilTheyFillARequest(t *testing.T) {
 		})
 	}
 }
+
+// skip lets n changes pass, after all earlier ones have become durable.
+func (d *delegation) skip(n uint32) {
+	d.batch(true, false)
+	d.forget(d.next)
+	d.next += n
+	d.done, d.saved, d.sure = d.next, d.next, d.next
+}
+
+// The numbers of changes wrap, and some are kept for any time.
+func TestOldChangesStayOld(t *testing.T) {
+	killed := make(chan struct{})
+	close(killed)
+	impatient := Caller{C: killed}
+	for _, age := range []uint32{1, 1<<31 - 2, 1 << 31, 3 << 30} {
+		d, files := withFiles(t)
+		f := files[0]
+		if err := d.write(Caller{}, f, 0, []byte("data")); err != nil {
+			t.Fatal(err)
+		}
+		old := f.last
+		d.skip(age)
+		chmodRoot(t, d)
+		chmodRoot(t, d)
+		d.batch(true, false) // without a reply
+		if err := d.deliver(impatient, f); err != nil {
+			t.Errorf("a close waits for a write %d changes ago: %v", age, err)
+		}
+		if d.spoilUntil(old); d.c.unsaved.has(store.Root) {
+			t.Errorf("a refusal %d changes ago spoils new ones", age)
+		}
+	}
+}
