@@ -46,9 +46,13 @@ func (d *delegation) setattr(by Caller, fh []byte, set proto.SetAttr) (proto.Att
 		return proto.Attr{}, err
 	}
 	a, err := d.tree.SetAttr(inode(fh), set)
-	if err == nil {
-		d.resized(a.Ino, old.Size, a.Size, 0)
+	if err != nil {
+		return proto.Attr{}, err
+	}
+	if d.resized(a.Ino, old.Size, a.Size, 0); a.Size < old.Size || a.Size == 0 {
 		err = d.settle(by, a.Ino)
+	}
+	if err == nil && a.Size == 0 { // nothing that was synced is left
 		d.c.synced.remove(a.Ino)
 	}
 	return d.attr(by, a), err

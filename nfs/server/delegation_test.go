@@ -699,6 +699,19 @@ func TestRemovalOfSyncedFiles(t *testing.T) {
 			must(t, r.file(a.Client, "g").Commit(never))
 			must(t, a.Rename(never, nil, "g", nil, "f"))
 		},
+		"made longer": func(r *rig, a *host) {
+			a.take()
+			f := r.file(a.Client, "f")
+			must(t, f.Commit(never))
+			must(t, f.Allocate(never, 0, 100))
+		},
+		"cut in part": func(r *rig, a *host) {
+			a.take()
+			f := r.file(a.Client, "f")
+			must(t, f.Write(never, 0, []byte("data")))
+			must(t, f.Commit(never))
+			must(t, a.truncate(never, "f", 2))
+		},
 		"two names": func(r *rig, a *host) {
 			a.take()
 			must(t, r.file(a.Client, "f").Commit(never))
@@ -721,6 +734,35 @@ func TestRemovalOfSyncedFiles(t *testing.T) {
 			})
 		})
 	}
+}
+
+func (h *host) truncate(by nfsclient.Caller, name string, size uint64) error {
+	a, err := h.Lookup(by, nil, name)
+	if err == nil {
+		_, err = h.Setattr(by, a.FH, nil, proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: size})
+	}
+	return err
+}
+
+// Only the loss of synced data waits for the server, as often as it is tried.
+func TestWhichSizesOfASyncedFileWait(t *testing.T) {
+	alone(t, func(r *rig, a *host) {
+		must(t, r.file(a.Client, "f").Commit(never))
+		a.cut()
+		for _, step := range []struct {
+			size uint64
+			want error
+		}{{10, nil}, {20, nil}, {20, nil}, {15, syscall.EINTR}, {5, syscall.EINTR}, {0, syscall.EINTR}, {0, syscall.EINTR}} {
+			if err := a.truncate(r.within(100*time.Millisecond), "f", step.size); err != step.want {
+				t.Errorf("size %d: %v, want %v", step.size, err, step.want)
+			}
+		}
+		a.heal()
+		must(t, a.truncate(never, "f", 0))
+		a.cut()
+		defer a.heal()
+		must(t, a.truncate(r.within(100*time.Millisecond), "f", 0))
+	})
 }
 
 // A server that has lost durable changes (a wrong backup, say) refuses to continue. Others must not wait for long.
