@@ -43,6 +43,7 @@ type File struct {
 	pending []*pendingWrite
 	failed  map[string]*loss         // owners to whom lost data has not been reported yet
 	killed  map[string]chan struct{} // owners whose locks are uncertain, see Release; closed when they are released
+	leaving map[chan struct{}]string // running calls of Leave, with their owners
 	turns   map[string]*turn         // owners that change their locks on the server now
 	spoiled bool                     // data of anybody is lost, and that has not been reported yet
 	losses  uint64                   // how often that has happened
@@ -93,7 +94,7 @@ func (c *Client) file(fileid uint64, fh []byte) *File {
 	f := c.files[fileid]
 	if f == nil {
 		f = &File{c: c, fileid: fileid, fh: fh, locks: map[string]*heldLocks{}, failed: map[string]*loss{}, killed: map[string]chan struct{}{},
-			turns: map[string]*turn{}, committing: make(chan struct{}, 1), life: make(chan struct{}, 1)}
+			leaving: map[chan struct{}]string{}, turns: map[string]*turn{}, committing: make(chan struct{}, 1), life: make(chan struct{}, 1)}
 		c.files[fileid] = f
 		if c.unsaved.remove(store.Ino(fileid)) {
 			f.spoil(syscall.EIO)

@@ -2,6 +2,7 @@ package client
 
 import (
 	"errors"
+	"maps"
 	"syscall"
 	"time"
 
@@ -182,8 +183,26 @@ func (f *File) releaseLater(owner string) {
 	})
 }
 
-// awaitRelease returns when releaseLater has ended: the kernel gives a new process the owner of an old one.
+// leaves returns the running calls of Leave, with their owners.
+func (f *File) leaves() map[chan struct{}]string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.leaving) == 0 {
+		return nil
+	}
+	return maps.Clone(f.leaving)
+}
+
+// awaitRelease returns when Leave and releaseLater have ended: the kernel gives a new open file or process the owner of an old one.
 func (f *File) awaitRelease(by Caller, owner string) error {
+	for done, leaver := range f.leaves() {
+		if leaver != owner {
+			continue
+		}
+		if _, err := receive(by, done, nil); err != nil {
+			return err
+		}
+	}
 	f.mu.Lock()
 	done := f.killed[owner]
 	f.mu.Unlock()

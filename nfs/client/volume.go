@@ -287,18 +287,31 @@ func (f *File) Release(by Caller, owner string) error {
 }
 
 // Leave is Release for the locks of an open file after its last close(2), when nobody gets the result any more. If it has lost
-// data without hearing of that, the next fsync of the file does.
-func (f *File) Leave(owner string) {
-	_ = f.Release(Caller{Opener: Bystander}, owner) // else the locks end with the last Close
+// data without hearing of that, the next fsync of the file does. It returns at once, with a channel that is closed at its end.
+// Until then a Lock with the same owner waits.
+func (f *File) Leave(owner string) <-chan struct{} {
+	done := make(chan struct{})
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.passOn(owner)
+	f.leaving[done] = owner
+	f.c.wg.Go(func() {
+		defer close(done)
+		_ = f.Release(Caller{Opener: Bystander}, owner) // else the locks end with the last Close
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.passOn(owner)
+		delete(f.leaving, done)
+	})
+	return done
 }
 
 func (f *File) releaseNow(by Caller, owner string) error {
 	defer f.waiters.wake(lockrange.Range{End: ^uint64(0)})
 	return do0(f.c, by, func(d *delegation) error {
 		_ = f.unlockHere(owner, lockrange.Range{End: ^uint64(0)}) // splits nothing
+		if by.Opener == Bystander {                               // it has no data, and a Lock that waits for it must not need the server
+			return nil
+		}
 		if err := d.deliver(by, f); err != nil {
 			return err
 		}

@@ -83,7 +83,7 @@ func (h *handle) as(by client.Caller, process uint64) client.Caller {
 	return by
 }
 
-// through is handle.as for a request about data. It adds the owners of the record locks that were set through the open file:
+// through is handle.as for a request about data. It adds the owners of the locks that were set through the open file:
 // the kernel names only the process, also if the lock belongs to the open file itself (F_OFD_SETLK).
 func (fs *fileSystem) through(h *handle, by client.Caller, process uint64) client.Caller {
 	by = h.as(by, process)
@@ -239,13 +239,13 @@ func (fs *fileSystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Statu
 	return status(h.f.Release(by, recordOwner(in.LockOwner)))
 }
 
-// locker is who has set the last record lock of an owner.
+// locker is who has set the last lock of an owner.
 type locker struct {
 	file    *handle
-	process uint32
+	process uint32 // 0 for flock(2)
 }
 
-// noteLock remembers who sets the record locks of an owner; the zero value: it has none any more.
+// noteLock remembers who sets the locks of an owner; the zero value: it has none any more.
 func (fs *fileSystem) noteLock(h *handle, owner string, by locker) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -272,40 +272,42 @@ func (fs *fileSystem) heldBy(h *handle, thread uint32) func(owner string) bool {
 	}
 }
 
-// left returns the owners whose locks end with an open file. Flush has ended those of processes, so what is left are
-// locks of the open file itself (F_OFD_SETLK), whose end the kernel does not report.
-func (fs *fileSystem) left(h *handle) (owners []string) {
+// noteFlock is noteLock for flock(2). The kernel derives the owner from the address of the open file. So another file with the
+// same owner has been closed, although its Release may come much later.
+func (fs *fileSystem) noteFlock(h *handle, owner string) {
+	fs.leave(h, func(o string, file *handle) bool { return o == owner && file != h })
+	fs.noteLock(h, owner, locker{file: h})
+}
+
+// leave begins to release the locks of some owners of a file, and returns the channels of client.File.Leave. That is called under
+// mu, so that it comes before the next lock of such an owner.
+func (fs *fileSystem) leave(h *handle, ends func(owner string, file *handle) bool) (done []<-chan struct{}) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	if n := fs.nodes[h.ino]; n != nil {
 		for owner, by := range n.locks {
-			if by.file == h {
-				owners = append(owners, owner)
+			if ends(owner, by.file) {
+				done = append(done, h.f.Leave(owner))
 				delete(n.locks, owner)
 			}
 		}
 	}
-	return owners
+	return done
 }
 
-// releaseFlockUnlock is FUSE_RELEASE_FLOCK_UNLOCK.
-const releaseFlockUnlock = 1 << 1
-
-// Release ends the handle of a file or directory.
+// Release ends the handle of a file or directory. Flush has ended the locks of processes, so what is left are those of the open
+// file itself (flock(2), F_OFD_SETLK). The owner in the request is of no use: it may be that of a new file by now.
 func (fs *fileSystem) Release(in *fuse.ReleaseIn) {
 	h := fs.get(in.Fh)
 	if h == nil {
 		return
 	}
-	left := fs.left(h)
+	left := fs.leave(h, func(_ string, file *handle) bool { return file == h })
 	if fs.take(in.Fh); h.f == nil {
 		return
 	}
-	for _, owner := range left {
-		h.f.Leave(owner)
-	}
-	if in.ReleaseFlags&releaseFlockUnlock != 0 {
-		h.f.Leave(flockOwner(in.LockOwner))
+	for _, done := range left {
+		<-done
 	}
 	h.f.Close(client.Caller{Opener: client.Bystander}) // it must not be interrupted, and nobody gets its result
 }
@@ -387,6 +389,8 @@ func (fs *fileSystem) setLock(cancel <-chan struct{}, in *fuse.LkIn, lock func(*
 	}
 	if in.LkFlags&fuse.LK_FLOCK == 0 {
 		fs.noteLock(h, owner, locker{h, in.Lk.Pid})
+	} else {
+		fs.noteFlock(h, owner)
 	}
 	err := lock(h.f, w, owner, r)
 	if err == nil {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -474,4 +475,71 @@ func TestAppendedDataIsReadAtOnce(t *testing.T) {
 			t.Fatalf("line %d: %v, the last 20 bytes are %q", i, err, got[max(0, len(got)-20):])
 		}
 	}
+}
+
+// The kernel names the owner of a lock by the address of its open file, and uses that again at once. But it reports the end of
+// the old file only after its reads ahead.
+func TestLateEndOfAFileKeepsTheNextLock(t *testing.T) {
+	if kernelClient {
+		t.Skip("only FUSE has such owners")
+	}
+	if ranInChild(t) {
+		return
+	}
+	v := newVolume(t)
+	dir := v.mount(1)
+	v.alone(1)
+	runtime.LockOSThread() // it ends with the test; each processor has its own free addresses
+	var all, one unix.CPUSet
+	must(t, unix.SchedGetaffinity(0, &all))
+	for cpu := 0; one.Count() == 0; cpu++ {
+		if all.IsSet(cpu) {
+			one.Set(cpu)
+		}
+	}
+	must(t, unix.SchedSetaffinity(0, &one))
+	for _, kind := range []string{"ofd", "flock"} {
+		path := dir + "/" + kind
+		other := openReadWrite(t, path)
+		_, err := other.WriteString("data")
+		must(t, errors.Join(err, other.Sync(), unix.Fadvise(int(other.Fd()), 0, 0, unix.FADV_DONTNEED)))
+		old := openReadWrite(t, path)
+		must(t, lockAs(kind, old))
+		v.ask("freeze")
+		must(t, errors.Join(unix.Fadvise(int(old.Fd()), 0, 0, unix.FADV_WILLNEED), old.Close()))
+		next := openReadWrite(t, path)
+		err = lockAs(kind, next)
+		v.ask("thaw")
+		if err == syscall.EAGAIN {
+			t.Logf("%s: the new file has another address", kind)
+			continue
+		}
+		must(t, err)
+		wantContent(t, path, "data")
+		released()
+		if err := lockAs(kind, other); err != syscall.EAGAIN {
+			t.Errorf("%s: a second lock: %v", kind, err)
+		}
+		must(t, next.Close())
+		soon(t, kind, func() error { return lockAs(kind, other) })
+	}
+}
+
+// The lock of an open file ends with its last descriptor, in whichever process.
+func TestLockOfAnOpenFileIsInherited(t *testing.T) {
+	aloneAndShared(t, func(t *testing.T, dir string) {
+		for _, kind := range []string{"ofd", "flock"} {
+			f, other := openReadWrite(t, dir+"/"+kind), openReadWrite(t, dir+"/"+kind)
+			must(t, lockAs(kind, f))
+			child := exec.Command("cat")
+			child.ExtraFiles = []*os.File{f}
+			in, err := child.StdinPipe()
+			must(t, err)
+			must(t, errors.Join(child.Start(), f.Close()))
+			released()
+			wantErr(t, lockAs(kind, other), syscall.EAGAIN)
+			must(t, errors.Join(in.Close(), child.Wait()))
+			soon(t, kind, func() error { return lockAs(kind, other) })
+		}
+	})
 }

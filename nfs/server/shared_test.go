@@ -111,6 +111,30 @@ func TestKilledProcessKeepsNoLock(t *testing.T) {
 	}
 }
 
+// A new open file gets the lock owner of one whose locks are being released.
+func TestLeaveKeepsTheNextLockOfItsOwner(t *testing.T) {
+	shared(t, func(r *rig, _ *host, f *nfsclient.File) {
+		r.lock(f, nil)
+		must(t, f.Write(holder, 0, []byte("data")))
+		left := f.Leave("o")
+		r.lock(f, nil)
+		<-left
+		r.lock(r.file(r.client("b"), "f"), syscall.EAGAIN)
+	})
+}
+
+func TestLeaveNeedsNoServerWhileAlone(t *testing.T) {
+	alone(t, func(r *rig, a *host) {
+		f := r.file(a.Client, "f")
+		r.lock(f, nil)
+		a.cut()
+		defer a.heal()
+		must(t, f.Write(never, 0, []byte("data")))
+		f.Leave("o")
+		must(t, f.Lock(r.within(time.Second), "o", whole))
+	})
+}
+
 // One thread of a process locks a file while another unlocks or closes it. After the last close no lock is left.
 func TestThreadsLeaveNoLock(t *testing.T) {
 	shared(t, func(r *rig, _ *host, f *nfsclient.File) {
