@@ -234,12 +234,29 @@ func (s *saving[N]) upTo(id uint64, newest N) N {
 
 // Lock acquires a byte-range lock, or returns EAGAIN if there is a conflicting one. An owner that
 // has lost a lock must release it first. Like Unlock it returns ENOLCK if the owner would have more than lockrange.Max ranges.
+// After a conflict it waits for running calls of Leave, and tries once more: their files have been closed already.
 func (f *File) Lock(by Caller, owner string, r lockrange.Range) error {
 	if err := f.awaitRelease(by, owner); err != nil {
 		return err
 	}
-	return do0(f.c, by, func(*delegation) error { return f.lockHere(owner, r) },
-		f.inTurn(by, owner, func() error { return f.lock(by, owner, r) }))
+	try := func() error {
+		return do0(f.c, by, func(*delegation) error { return f.lockHere(owner, r) },
+			f.inTurn(by, owner, func() error { return f.lock(by, owner, r) }))
+	}
+	before := f.leaves() // they may end while the denial is on its way
+	if err := try(); err != syscall.EAGAIN {
+		return err
+	}
+	running := f.leaves()
+	if len(before)+len(running) == 0 {
+		return syscall.EAGAIN
+	}
+	for done := range running {
+		if _, err := receive(by, done, nil); err != nil {
+			return err
+		}
+	}
+	return try()
 }
 
 // LockWait acquires a lock and waits until it is free. Any signal interrupts the wait.

@@ -543,3 +543,34 @@ func TestLockOfAnOpenFileIsInherited(t *testing.T) {
 		}
 	})
 }
+
+// A program writes under a lock and closes the file. The lock ends only after the commit of its data.
+func TestLockOfAClosedFileIsFreeOnItsHost(t *testing.T) {
+	if kernelClient {
+		t.Skip("its close waits for the server")
+	}
+	if ranInChild(t) {
+		return
+	}
+	v := newVolume(t)
+	dir := v.mount(1)
+	must(t, os.WriteFile(v.mount(2)+"/other", nil, 0o644))
+	for _, kind := range []string{"ofd", "flock"} {
+		old, next := openReadWrite(t, dir+"/"+kind), openReadWrite(t, dir+"/"+kind)
+		must(t, lockAs(kind, old))
+		_, err := old.WriteString("data")
+		must(t, err)
+		v.ask("freeze")
+		closed, locked := make(chan error, 1), make(chan error, 1)
+		go func() {
+			closed <- old.Close()
+			locked <- lockAs(kind, next)
+		}()
+		released()
+		v.ask("thaw")
+		must(t, <-closed)
+		if err := <-locked; err != nil {
+			t.Errorf("%s: %v", kind, err)
+		}
+	}
+}

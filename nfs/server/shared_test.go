@@ -1,6 +1,8 @@
 package server
 
 import (
+	"encoding/binary"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -120,6 +122,28 @@ func TestLeaveKeepsTheNextLockOfItsOwner(t *testing.T) {
 		r.lock(f, nil)
 		<-left
 		r.lock(r.file(r.client("b"), "f"), syscall.EAGAIN)
+	})
+}
+
+// The lock of a closed file is not denied because its data is still being committed. Such a wait can be interrupted.
+func TestLockWaitsForALeave(t *testing.T) {
+	shared(t, func(r *rig, a *host, f *nfsclient.File) {
+		r.lock(f, nil)
+		must(t, f.Write(holder, 0, []byte("data")))
+		free := make(chan struct{})
+		a.mu.Lock()
+		a.late, a.free = string(binary.BigEndian.AppendUint32(nil, proto.OpCommit))+strings.Repeat("\x00", 12), free
+		a.mu.Unlock()
+		time.AfterFunc(time.Second, func() { close(free) })
+		f.Leave("o")
+		if err := f.Lock(r.within(100*time.Millisecond), "killed", whole); err != syscall.EINTR {
+			t.Errorf("a caller that is killed: %v", err)
+		}
+		if err := f.Lock(never, "next", whole); err != nil {
+			t.Error(err)
+		}
+		<-free
+		r.lock(f, syscall.EAGAIN)
 	})
 }
 
