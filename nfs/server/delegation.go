@@ -318,6 +318,20 @@ func (c *conn) after(d *delegation, no uint32) proto.Status {
 	}
 }
 
+// failures returns the files of those of n changes that have failed, also when their request is repeated. It forgets
+// old failures, before their numbers are used again. Called with mu held.
+func (d *delegation) failures(first uint32, n int) (files []store.Ino) {
+	for len(d.failed) > 0 && d.next-d.failed[0].no > 1<<30 {
+		d.failed = d.failed[1:]
+	}
+	for _, f := range d.failed {
+		if f.no-first < uint32(n) {
+			files = append(files, f.ino)
+		}
+	}
+	return files
+}
+
 func (c *conn) change(d *delegation, args *xdr.Decoder, e *xdr.Encoder, rec []byte) (proto.Status, error) {
 	first, sync := args.U32(), args.Bool()
 	rs, err := decodeChanges(args) // before its turn: beside earlier ones, and while the processor has the data in its cache
@@ -328,12 +342,7 @@ func (c *conn) change(d *delegation, args *xdr.Decoder, e *xdr.Encoder, rec []by
 		err = c.execute(d, first, rs)
 	}
 	lsn, end := d.lsn, c.x.vol.Position().LSN
-	var failed []store.Ino
-	for _, f := range d.failed { // also when the request is repeated
-		if f.no-first < uint32(len(rs)) {
-			failed = append(failed, f.ino)
-		}
-	}
+	failed := d.failures(first, len(rs))
 	d.mu.Unlock()
 	switch {
 	case err != nil && !errors.Is(err, store.ErrFailed):

@@ -1009,3 +1009,17 @@ func TestFormerLockIsNotLostWithADelegation(t *testing.T) {
 		r.lock(f, nil)
 	})
 }
+
+func TestFailureIsNotReportedAgainWhenNumbersWrap(t *testing.T) {
+	d := &delegation{next: 6, failed: []failure{{5, 2}}}
+	if got := d.failures(5, 1); len(got) != 1 {
+		t.Fatal("reported are", got)
+	}
+	const batch = 1 << 20
+	for range 1 << 12 {
+		d.next += batch
+		if got := d.failures(d.next-batch, batch); len(got) > 0 {
+			t.Fatalf("before change %d reported are %v", d.next, got)
+		}
+	}
+}
