@@ -82,7 +82,10 @@ func (v *Volume) Scrub(ctx context.Context, every time.Duration) (err error) {
 			return nil
 		}
 		s.Began, s.Ino, s.Off = v.o.Now(), Root, 0
-		v.renew.Store(true) // nothing reads the snapshot before the next Open, when its table is not in memory any more
+		if _, err := readSnapshot(v.dir); err != nil { // at the next Open the table is not in memory any more
+			v.o.Log.Warn("volume: the snapshot of the table cannot be read, and is written again; check the disk", "dir", v.dir, "err", err)
+			v.badSnapshot.Store(true)
+		}
 	}
 	buf, cost, saved := make([]byte, scrubPiece), 0, time.Now()
 	for _, ino := range v.filesFrom(s.Ino) {

@@ -70,7 +70,7 @@ type Volume struct {
 
 	checkpointing sync.Mutex    // held during one; locked before all others
 	replayed      atomic.Int64  // about the bytes of log from before Open, until the first checkpoint
-	renew         atomic.Bool   // a scrub wants a new snapshot
+	badSnapshot   atomic.Bool   // found by a scrub, and no checkpoint has begun since
 	badSegment    atomic.Uint64 // first LSN of the last segment in which ReadLog has found damage; 0: none
 
 	summedAt    atomic.Uint64 // no block with a valid stored checksum has changed after this LSN
@@ -273,7 +273,7 @@ func (v *Volume) background(ctx context.Context) {
 
 // checkpointDue gets the time since the last one began.
 func (v *Volume) checkpointDue(since time.Duration) bool {
-	if v.renew.Swap(false) || v.badSegment.Load() > v.summedAt.Load() { // a replay would need it
+	if v.badSnapshot.Swap(false) || v.badSegment.Load() > v.summedAt.Load() { // a replay would need it
 		return true
 	}
 	size := v.wal.size() + v.replayed.Load()

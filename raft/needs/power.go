@@ -49,6 +49,9 @@ func (d *PoweredDisk) Restart() {
 // ClearInode is a power cut that destroys the inode of a file, and a restart. path is relative to Dir. Only for ext4.
 func (d *PoweredDisk) ClearInode(path string) {
 	d.t.Helper()
+	if fileSystem() != "ext4" {
+		Missing(d.t, "inodes of %s cannot be cleared", fileSystem())
+	}
 	d.Cut()
 	d.unmount()
 	d.run("e2fsck", "-p", "-E", "journal_only", d.image) // or the journal would restore it
