@@ -44,6 +44,7 @@ type File struct {
 	failed  map[string]*loss         // owners to whom lost data has not been reported yet
 	killed  map[string]chan struct{} // owners whose locks are uncertain, see Release; closed when they are released
 	leaving map[chan struct{}]string // running calls of Leave, with their owners
+	left    atomic.Uint64            // how many have ended; it may be read without mu
 	turns   map[string]*turn         // owners that change their locks on the server now
 	spoiled bool                     // data of anybody is lost, and that has not been reported yet
 	losses  uint64                   // how often that has happened

@@ -243,12 +243,12 @@ func (f *File) Lock(by Caller, owner string, r lockrange.Range) error {
 		return do0(f.c, by, func(*delegation) error { return f.lockHere(owner, r) },
 			f.inTurn(by, owner, func() error { return f.lock(by, owner, r) }))
 	}
-	before := f.leaves() // they may end while the denial is on its way
+	left := f.left.Load() // one may end while the denial is on its way
 	if err := try(); err != syscall.EAGAIN {
 		return err
 	}
 	running := f.leaves()
-	if len(before)+len(running) == 0 {
+	if len(running) == 0 && f.left.Load() == left {
 		return syscall.EAGAIN
 	}
 	for done := range running {
@@ -317,6 +317,7 @@ func (f *File) Leave(owner string) <-chan struct{} {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		f.passOn(owner)
+		f.left.Add(1)
 		delete(f.leaving, done)
 	})
 	return done
