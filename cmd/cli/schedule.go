@@ -212,9 +212,12 @@ func (a *app) expectBackups(cmd *cobra.Command, every time.Duration, where strin
 
 // endSchedule also works on a machine without the timer: the master that had it may be gone.
 func (a *app) endSchedule(cmd *cobra.Command) error {
-	here := hasTimer() && a.onlyHere(cmd) == nil // else it may be that of another cluster
+	here := hasTimer()
 	done := "the doctor expects no more scheduled backups; if another master has the timer, run this there, too"
 	if here {
+		if err := a.onlyHere(cmd); err != nil { // the timer may be for another cluster
+			return err
+		}
 		if err := removeTimer(cmd.Context(), backupSecret, backupEnv); err != nil {
 			return err
 		}
