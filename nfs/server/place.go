@@ -251,15 +251,15 @@ func (s *Server) Receive(c net.Conn, peer, name string) error {
 	return p.copy.Receive(c)
 }
 
-// DisconnectFailed ends the connections of copies that have stopped, and of all if there is a DiskFault. The primary connects
-// again, and finds out what is wrong. Without writes it would not notice, and the copy would stay complete in the
-// cluster's log. It does not wait for the disk.
-func (s *Server) DisconnectFailed() {
+// DisconnectFailed ends the connections of copies that have stopped, and of complete ones if there is a DiskFault. The
+// primary connects again, and finds out what is wrong; without writes it would not notice. A new copy goes on, since it may be
+// what slows the disk down. It does not wait for the disk, and complete must not call the server.
+func (s *Server) DisconnectFailed(complete func(name string) bool) {
 	badDisk := s.DiskFault() != nil
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, p := range s.places {
-		if v := p.copy.Open(); p.conn != nil && (badDisk || v != nil && v.Err() != nil) {
+	for name, p := range s.places {
+		if v := p.copy.Open(); p.conn != nil && (badDisk && complete(name) || v != nil && v.Err() != nil) {
 			p.conn.Close()
 		}
 	}

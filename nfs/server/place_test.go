@@ -182,3 +182,25 @@ func TestClosedServerOpensNothing(t *testing.T) {
 		}
 	}
 }
+
+// A disk may stall because it gets a new copy, which would then begin again and again.
+func TestBadDiskDisconnectsOnlyCompleteCopies(t *testing.T) {
+	dir := t.TempDir()
+	s, err := Open(dir, Options{})
+	must(t, err)
+	defer s.Close()
+	primary, conn := net.Pipe()
+	var receiving sync.WaitGroup
+	defer receiving.Wait()
+	defer primary.Close()
+	receiving.Go(func() { s.Receive(conn, "primary", "v") })
+	read := func() error { _, err := primary.Read(make([]byte, 1)); return err } // of what the copy says that it has
+	must(t, errors.Join(read(), os.Mkdir(filepath.Join(dir, probeFile), 0o700)))
+	s.Probe()
+	for _, complete := range []bool{false, true} {
+		s.DisconnectFailed(func(string) bool { return complete })
+		if err := read(); (err != nil) != complete {
+			t.Errorf("complete: %v; the connection: %v", complete, err)
+		}
+	}
+}

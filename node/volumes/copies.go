@@ -352,7 +352,7 @@ func (v *Service) record(ctx context.Context, identity string, inSync []string) 
 		return copies.ErrMoved
 	}
 	drops := slices.ContainsFunc(others(vol.InSync, v.Node.ID), func(id string) bool { return !slices.Contains(inSync, id) })
-	if drops && (v.server.Err(identity) != nil || v.Lost(v.Node.ID)) { // the search for the next primary has ended their connections
+	if drops && (v.server.Err(identity) != nil || v.server.DiskFault() != nil || v.Lost(v.Node.ID)) { // the search for the next primary has ended their connections
 		return errors.New("a master with a bad disk gives up no copy")
 	}
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)

@@ -131,22 +131,13 @@ func TestLostDataOfAnUnusedVolumeIsCopiedAgain(t *testing.T) {
 // Otherwise the master with the only good disk could leave.
 func TestCopyOfAnUnusedVolumeOnABadDiskIsNotComplete(t *testing.T) {
 	t.Parallel()
-	for name, spoil := range map[string]func(t *testing.T, probe string) (mend func()){
-		"hangs": func(t *testing.T, probe string) func() { _, end := hangAt(t, probe); return end },
-		"fails": func(t *testing.T, probe string) func() {
-			eventually(t, "it cannot be written", func() bool { return errors.Join(os.RemoveAll(probe), os.Mkdir(probe, 0o700)) == nil })
-			return func() { os.Remove(probe) }
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			all, volume := unused(t, []byte("data"))
-			mend := spoil(t, all["mm2"].dir+"/.probe")
-			eventually(t, "only the good copy is complete", func() bool { return slices.Equal(volume().InSync, []string{"id-mm1"}) })
-			mend()
-			eventually(t, "both are complete again", func() bool { return len(volume().InSync) == 2 })
-		})
-	}
+	withBadProbes(t, func(t *testing.T, spoil func(master) (mend func())) {
+		all, volume := unused(t, []byte("data"))
+		mend := spoil(all["mm2"])
+		eventually(t, "only the good copy is complete", func() bool { return slices.Equal(volume().InSync, []string{"id-mm1"}) })
+		mend()
+		eventually(t, "both are complete again", func() bool { return len(volume().InSync) == 2 })
+	})
 }
 
 // One file that cannot be read must not keep the others in the volume, nor be copied with other data.

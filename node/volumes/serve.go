@@ -241,8 +241,11 @@ func (v *Service) watchDisk(ctx context.Context) error {
 	all.Go(func() { v.watchPrimaries(ctx) })
 	var moving sync.Map // by identity; a move may wait for the same disk, in this master's copy of the cluster's log
 	for sleep.For(ctx, sleep.Next(watchEvery)) == nil {
-		v.server.DisconnectFailed()
 		snap := v.Store.Snapshot()
+		v.server.DisconnectFailed(func(identity string) bool {
+			vol := identified(snap, identity)
+			return vol != nil && slices.Contains(vol.InSync, v.Node.ID)
+		})
 		faults := v.faults(snap)
 		v.faulty.Store(&faults)
 		for vol := range served(snap) {

@@ -261,8 +261,7 @@ func TestIdleVolumeGoesToTheGoodCopy(t *testing.T) {
 		bad, volume := all["mm2"], replicated(t, c, "data", "id-mm3")
 		bad.deaf.Lock()
 		t.Cleanup(bad.deaf.Unlock)
-		path := filepath.Join(bad.dir, broken)
-		eventually(t, "it cannot be written", func() bool { return errors.Join(os.RemoveAll(path), os.Mkdir(path, 0o700)) == nil })
+		block(t, filepath.Join(bad.dir, broken))
 		if broken == ".probe" {
 			eventually(t, "that is noticed", func() bool { return bad.HasCopy(t.Context(), volume(), bad.Node.ID) != nil })
 		}
@@ -290,20 +289,41 @@ func TestVolumeIsNotHandedToALostMaster(t *testing.T) {
 
 // Asking the copies for their positions ends their connections. A request that notices it must not leave the bad disk alone
 // with the volume.
-func TestMasterWithAHungDiskGivesUpNoCopy(t *testing.T) {
+func TestMasterWithABadDiskGivesUpNoCopy(t *testing.T) {
 	t.Parallel()
-	c := commandtest.New()
-	m := masters(t, c, "mm1", "mm2")["mm1"]
-	m.Alive = func(string) bool { return false } // so it does not move
-	volume := replicated(t, c, "data")
-	hangAt(t, filepath.Join(m.dir, ".probe"))
-	eventually(t, "it hangs", func() bool { return m.server.Err("data@1") != nil })
-	if m.record(t.Context(), "data@1", nil) == nil || len(volume().InSync) != 2 {
-		t.Error("complete are", volume().InSync)
-	}
-	if err := m.record(t.Context(), "data@1", []string{"id-mm2", "id-mm3"}); err != nil {
-		t.Error("it cannot get another one:", err)
-	}
+	withBadProbes(t, func(t *testing.T, spoil func(master) (mend func())) {
+		c := commandtest.New()
+		m := masters(t, c, "mm1", "mm2")["mm1"]
+		m.Alive = func(string) bool { return false } // so it does not move
+		volume := replicated(t, c, "data")
+		spoil(m)
+		eventually(t, "that is noticed", func() bool { return m.DiskFault() != "" })
+		if m.record(t.Context(), "data@1", nil) == nil || len(volume().InSync) != 2 {
+			t.Error("complete are", volume().InSync)
+		}
+		if err := m.record(t.Context(), "data@1", []string{"id-mm2", "id-mm3"}); err != nil {
+			t.Error("it cannot get another one:", err)
+		}
+	})
+}
+
+// withBadProbes runs a test in which the probe of a master hangs, and one in which it fails.
+func withBadProbes(t *testing.T, test func(t *testing.T, spoil func(master) (mend func()))) {
+	t.Run("hangs", func(t *testing.T) {
+		t.Parallel()
+		test(t, func(m master) func() { _, end := hangAt(t, m.dir+"/.probe"); return end })
+	})
+	t.Run("fails", func(t *testing.T) {
+		t.Parallel()
+		test(t, func(m master) func() { return block(t, m.dir+"/.probe") })
+	})
+}
+
+// block puts a directory in the place of a file, so that it cannot be written until end is called.
+func block(t *testing.T, path string) (end func()) {
+	t.Helper()
+	eventually(t, "it cannot be written", func() bool { return errors.Join(os.RemoveAll(path), os.Mkdir(path, 0o700)) == nil })
+	return func() { os.Remove(path) }
 }
 
 // A replay takes a damaged record for the end of the log. The primary must not make the good copies like its own.
