@@ -480,9 +480,6 @@ func TestAppendedDataIsReadAtOnce(t *testing.T) {
 // The kernel names the owner of a lock by the address of its open file, and uses that again at once. But it reports the end of
 // the old file only after its reads ahead.
 func TestLateEndOfAFileKeepsTheNextLock(t *testing.T) {
-	if kernelClient {
-		t.Skip("only FUSE has such owners")
-	}
 	if ranInChild(t) {
 		return
 	}
@@ -546,9 +543,6 @@ func TestLockOfAnOpenFileIsInherited(t *testing.T) {
 
 // A program writes under a lock and closes the file. The lock ends only after the commit of its data.
 func TestLockOfAClosedFileIsFreeOnItsHost(t *testing.T) {
-	if kernelClient {
-		t.Skip("its close waits for the server")
-	}
 	if ranInChild(t) {
 		return
 	}
