@@ -414,7 +414,7 @@ func (p *Primary) recordAgain() {
 // there reports whether a copy is not lost. Called with mu held.
 func (p *Primary) there(node string) bool { return !p.lost[node] }
 
-// disown has a copy count no more whose disk fails, or that turns out to lack records, as after its disk was replaced.
+// disown takes a copy out of the in-sync set: its disk fails, or it turns out to lack records, as after its disk was replaced.
 func (p *Primary) disown(node string) {
 	p.mu.Lock()
 	counts := p.counted[node]
