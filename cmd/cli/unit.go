@@ -60,10 +60,10 @@ func execStart(unit string) string {
 	return command
 }
 
-// nodeBinary returns the program that the node's unit runs, which upgrades replace; this process may be of a download.
-// With a unit of another form it returns this program.
-func nodeBinary(unitFile string) (string, error) {
-	text, _ := os.ReadFile(unitFile) // empty without a unit
+// nodeBinary returns the program that the node's unit at path runs. Upgrades replace that one, while this program may be
+// a download. Without a unit, or with one of another form, it returns this program.
+func nodeBinary(path string) (string, error) {
+	text, _ := os.ReadFile(path) // empty without a unit
 	if words := strings.Fields(execStart(string(text))); len(words) > 1 && filepath.IsAbs(words[0]) && words[1] == "run" {
 		return words[0], nil
 	}
