@@ -463,6 +463,9 @@ func specials(t *testing.T, a, b string) {
 	must(t, unix.Mknod(a+"/fifo", unix.S_IFIFO|0o600, 0))
 	must(t, unix.Mknod(a+"/dev", unix.S_IFCHR|0o600, int(unix.Mkdev(259, 70000))))
 	must(t, unix.Mknod(a+"/plain", unix.S_IFREG|0o600, 0))
+	fifo, err := os.OpenFile(b+"/fifo", os.O_RDWR, 0) // a name that this host has not looked up
+	must(t, err)
+	must(t, fifo.Close())
 	var st unix.Stat_t
 	must(t, unix.Stat(b+"/dev", &st))
 	if st.Mode&unix.S_IFMT != unix.S_IFCHR || unix.Major(st.Rdev) != 259 || unix.Minor(st.Rdev) != 70000 {
@@ -599,6 +602,13 @@ func ordinaryUser(t *testing.T, a, b string) {
 		}
 	}
 	wantContent(t, b+"/readonly", "kept\n")
+	must(t, os.WriteFile(a+"/program", []byte("x"), 0o600))
+	must(t, os.Chmod(a+"/program", 0o711))
+	if as(t, 1000, b, `perl -MFcntl -e 'sysopen(F, $ARGV[0], O_RDONLY|O_CREAT) or die' $D/program`) == nil {
+		t.Error("O_CREAT needs no permission to read")
+	}
+	must(t, os.MkdirAll(a+"/of-root/data", 0o755))
+	must(t, as(t, 1000, b, "LC_ALL=C mkdir $D/of-root/data 2>&1 | grep 'File exists'"))
 	writesRemovePrivileges(t, a)
 	must(t, unix.Chmod(a, 0o1777))
 	must(t, as(t, 1000, a, "touch $D/sticky"))

@@ -3,6 +3,7 @@ package server
 import (
 	"bytes"
 	"encoding/binary"
+	"syscall"
 
 	"appliance/nfs/proto"
 	"appliance/nfs/store"
@@ -225,8 +226,15 @@ func opSetattr(c *compound) proto.Status {
 }
 
 // withoutSetuid adds to a change of owner, or one of size by another user than root, that the file loses its setuid bits. The
-// kernel's client leaves that to the server. Ours always calls as root, and clears them by itself.
+// kernel's client leaves that to the server. Ours always calls as root, and clears them by itself. As chmod(2) says, only
+// root and members of the file's group can set its setgid bit.
 func (c *compound) withoutSetuid(a store.Attr, s proto.SetAttr) proto.SetAttr {
+	if s.Mask.Has(proto.AttrGroup) {
+		a.GID = s.GID
+	}
+	if c.cred.UID != 0 && !c.inGroup(a.GID) {
+		s.Mode &^= syscall.S_ISGID
+	}
 	bits := proto.SetuidBits(a.Mode)
 	clears := s.Mask.Has(proto.AttrOwner) || s.Mask.Has(proto.AttrGroup) || s.Mask.Has(proto.AttrSize) && c.cred.UID != 0
 	if clears && bits != 0 && a.Kind != proto.Dir && !s.Mask.Has(proto.AttrMode) {
@@ -259,11 +267,11 @@ func (c *compound) maySet(a store.Attr, s proto.SetAttr, sid proto.Stateid) prot
 	}
 	owner := c.cred.UID == 0 || c.cred.UID == a.UID
 	switch {
-	case s.Mask.Has(proto.AttrMode) && !owner:
+	case !owner && !s.Mask.And(proto.Bits(proto.AttrMode, proto.AttrOwner, proto.AttrGroup)).Empty():
 		return proto.ErrPerm
 	case s.Mask.Has(proto.AttrOwner) && s.UID != a.UID && c.cred.UID != 0:
 		return proto.ErrPerm
-	case s.Mask.Has(proto.AttrGroup) && s.GID != a.GID && c.cred.UID != 0 && !(owner && c.inGroup(s.GID)):
+	case s.Mask.Has(proto.AttrGroup) && s.GID != a.GID && c.cred.UID != 0 && !c.inGroup(s.GID):
 		return proto.ErrPerm
 	}
 	times := s.Mask.Has(proto.AttrAtimeSet) || s.Mask.Has(proto.AttrMtimeSet)
@@ -271,7 +279,7 @@ func (c *compound) maySet(a store.Attr, s proto.SetAttr, sid proto.Stateid) prot
 	switch {
 	case explicit && !owner:
 		return proto.ErrPerm
-	case times && !owner && !c.may(a, 2):
+	case times && !owner && !c.may(a, 2) && !s.Mask.Has(proto.AttrSize): // ftruncate(2) sets a time, and needs only its open file
 		return proto.ErrAccess
 	}
 	return proto.OK

@@ -34,11 +34,8 @@ func opCreate(c *compound) proto.Status {
 	var ino store.Ino
 	var done bool
 	if ino, done = c.x.vol.Done(c.currentOrigin()); !done {
-		if c.x.inStrictGrace() {
-			return proto.ErrGrace
-		}
-		if !c.may(d, 3) {
-			return proto.ErrAccess
+		if st := c.mayAdd(d, name); st != proto.OK {
+			return st
 		}
 		r.Set, r.Origin = c.ownerOf(set), c.currentOrigin()
 		if r.Kind == proto.Lnk {
@@ -56,6 +53,24 @@ func opCreate(c *compound) proto.Status {
 	set.Mask.Encode(c.e)
 	c.cur, c.sid = ino, proto.Anonymous
 	return proto.OK
+}
+
+// mayAdd checks that the caller may add a name to the directory d now. One that exists is ErrExist also without the
+// permission: the kernel's client does not look it up first, and programs ignore only that error of mkdir(2).
+func (c *compound) mayAdd(d store.Attr, name string) proto.Status {
+	switch {
+	case c.x.inStrictGrace():
+		return proto.ErrGrace
+	case c.may(d, 3):
+		return proto.OK
+	case !c.may(d, 1):
+		return proto.ErrAccess
+	}
+	_, settled, err := c.x.vol.Lookup(d.Ino, name)
+	if c.waitFor(settled); err == nil {
+		return proto.ErrExist
+	}
+	return proto.ErrAccess
 }
 
 // changedDir is dirAttr for an operation that changes the directory. For one that was executed before, that may be gone.
@@ -175,11 +190,8 @@ func opLink(c *compound) proto.Status {
 		return st
 	}
 	if _, done := c.x.vol.Done(c.currentOrigin()); !done {
-		switch {
-		case !c.may(d, 3):
-			return proto.ErrAccess
-		case c.x.inStrictGrace():
-			return proto.ErrGrace
+		if st := c.mayAdd(d, name); st != proto.OK {
+			return st
 		}
 		defer c.awaitLeases(changeOf{in: d})()
 		lsn, err := c.x.vol.Link(c.saved, c.cur, name, c.currentOrigin())

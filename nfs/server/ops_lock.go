@@ -125,7 +125,7 @@ func (c *compound) lock(sid proto.Stateid, isNew bool, owner string, r lockrange
 	}
 	l.set.Lock(r)
 	f.queue.granted(c.client, r)
-	l.seq++
+	l.seq = nextSeq(l.seq)
 	c.sid = x.stateid(l.id, l.seq)
 	c.sid.Encode(c.e)
 	return proto.OK
@@ -209,7 +209,7 @@ func opLocku(c *compound) proto.Status {
 	if f := c.x.file(c.cur); !f.holds(func(l *lockState) bool { return l.c == c.client }) {
 		f.queue.finished(c.client, c.x.o.Now())
 	}
-	l.seq++
+	l.seq = nextSeq(l.seq)
 	c.sid = c.x.stateid(l.id, l.seq)
 	c.sid.Encode(c.e)
 	return proto.OK

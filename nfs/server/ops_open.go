@@ -107,7 +107,11 @@ func opOpen(c *compound) proto.Status {
 	if st := c.truncateOnOpen(file, a, created); st != proto.OK {
 		return st
 	}
-	return c.opened(a, file.Ino, sid, before, max(before, c.wait))
+	after := before
+	if created || a.truncates() { // Linux takes a change for a creation, and then does not check permissions or truncate
+		after = max(before, c.wait)
+	}
+	return c.opened(a, file.Ino, sid, before, after)
 }
 
 // openAgain answers the retry of an OPEN that has created or truncated a file in a session that has ended. The stateid is as
@@ -288,7 +292,7 @@ func (x *export) open(cl *client, ino store.Ino, a openArgs) (sid proto.Stateid,
 	}
 	mine.access |= a.access
 	mine.deny |= a.deny
-	mine.seq++
+	mine.seq = nextSeq(mine.seq)
 	return x.stateid(mine.id, mine.seq), proto.OK
 }
 
@@ -343,7 +347,7 @@ func opOpenDowngrade(c *compound) proto.Status {
 		return proto.ErrInval
 	}
 	o.access, o.deny = access, deny
-	o.seq++
+	o.seq = nextSeq(o.seq)
 	c.sid = c.x.stateid(o.id, o.seq)
 	c.sid.Encode(c.e)
 	return proto.OK

@@ -202,7 +202,7 @@ func TestRetryOfAnOpenReportsAChangedDirectory(t *testing.T) {
 	})
 	for range 2 {
 		st, d := w.raw(open)
-		d.Fixed(3*8 + 36 + 16 + 4) // three operations with their status, the result of SEQUENCE, the stateid and the flag of change_info4
+		d.Fixed(beforeOpenResult + 16 + 4) // the stateid and the flag of change_info4
 		if before, after := d.U64(), d.U64(); st != proto.OK || before == after {
 			t.Fatalf("%v, from %d to %d", st, before, after)
 		}

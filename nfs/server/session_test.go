@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"math"
 	"strings"
 	"testing"
 
@@ -161,6 +162,10 @@ func openWith(name string, access uint32, set proto.SetAttr) func(*xdr.Encoder) 
 	}
 }
 
+// beforeOpenResult is the length of a reply to open up to its stateid: three operations with their status, and the result
+// of SEQUENCE.
+const beforeOpenResult = 3*8 + 36
+
 // beginOpen encodes an OPEN that creates a file in the root, up to how it does that.
 func beginOpen(e *xdr.Encoder, access uint32) {
 	e.U32(proto.OpPutrootfh)
@@ -216,8 +221,7 @@ func TestTruncationByOpenNeedsWritePermission(t *testing.T) {
 		want proto.Status
 		size uint64
 	}{{1000, proto.ErrAccess, 4}, {0, proto.OK, 0}} {
-		w.seq++
-		st, _ := w.raw(w.requestOf(by.uid, w.seq, 2, openWith("f", proto.AccessRead, proto.SetAttr{Mask: proto.Bits(proto.AttrSize)})))
+		st := w.callAs(by.uid, 2, openWith("f", proto.AccessRead, proto.SetAttr{Mask: proto.Bits(proto.AttrSize)}))
 		if a, err := w.x.vol.Attr(f.Ino); st != by.want || a.Size != by.size {
 			t.Errorf("user %d: %v, and %d bytes are left: %v", by.uid, st, a.Size, err)
 		}
@@ -239,8 +243,7 @@ func wireForAll(t *testing.T) *wire {
 func TestOwnerOpensNoReadOnlyFileForWriting(t *testing.T) {
 	w := wireForAll(t)
 	try := func(what string, m uint32, want proto.Status) {
-		w.seq++
-		if st, _ := w.raw(w.requestOf(1000, w.seq, 2, openWith("f", proto.AccessWrite, mode(m)))); st != want {
+		if st := w.callAs(1000, 2, openWith("f", proto.AccessWrite, mode(m))); st != want {
 			t.Errorf("%s: %v", what, st)
 		}
 	}
@@ -299,7 +302,7 @@ func TestVerifierCountsUntilTheClientHasTheReply(t *testing.T) {
 		if st != want {
 			t.Fatalf("got %v, want %v", st, want)
 		}
-		d.Fixed(3*8 + 36 + 16 + 20 + 4) // three operations with their status, the result of SEQUENCE, the stateid, change_info4 and the flags
+		d.Fixed(beforeOpenResult + 16 + 20 + 4) // the stateid, change_info4 and the flags
 		named, _ = proto.DecodeBitmap(d)
 		return named
 	}
@@ -312,6 +315,85 @@ func TestVerifierCountsUntilTheClientHasTheReply(t *testing.T) {
 	_, err = w.x.vol.SetAttr(f.Ino, proto.SetAttr{Mask: proto.Bits(proto.AttrAtimeSet), AtimeNow: true}, store.Origin{})
 	must(t, err)
 	create(proto.ErrExist)
+}
+
+// The kernel's client does not look a name up before it makes it.
+func TestNameExistsAlsoWithoutWritePermission(t *testing.T) {
+	w := wireForAll(t)
+	_, _, err := w.x.vol.Create(store.Root, "f", store.Record{Kind: proto.Reg})
+	must(t, err)
+	link := func(name string) func(*xdr.Encoder) {
+		return func(e *xdr.Encoder) {
+			e.U32(proto.OpPutrootfh)
+			e.U32(proto.OpLookup)
+			e.String("f")
+			e.U32(proto.OpSavefh)
+			e.U32(proto.OpPutrootfh)
+			e.U32(proto.OpLink)
+			e.String(name)
+		}
+	}
+	for _, c := range []struct {
+		mode uint32
+		name string
+		want proto.Status
+	}{{0o755, "f", proto.ErrExist}, {0o755, "new", proto.ErrAccess}, {0o700, "f", proto.ErrAccess}} {
+		_, err := w.x.vol.SetAttr(store.Root, mode(c.mode), store.Origin{})
+		must(t, err)
+		if made, linked := w.callAs(1000, 3, mkdir(c.name)), w.callAs(1000, 5, link(c.name)); made != c.want || linked != c.want {
+			t.Errorf("%s in a directory with mode %#o: mkdir %v, link %v, want %v", c.name, c.mode, made, linked, c.want)
+		}
+	}
+}
+
+// The kernel's client leaves the rules of chown(2), chmod(2) and ftruncate(2) to the server.
+func TestWhoMaySetAttributes(t *testing.T) {
+	const alice, bob, staff = 1000, 1001, 4321
+	truncate := proto.SetAttr{Mask: proto.Bits(proto.AttrSize, proto.AttrMtimeSet), MtimeNow: true}
+	for name, c := range map[string]struct {
+		by   uint32 // has opened the file for writing before it got the mode 4755
+		set  proto.SetAttr
+		want proto.Status
+		mode uint32
+	}{
+		"another user names the same owner": {bob, owner(alice), proto.ErrPerm, 0o4755},
+		"or the same group":                 {bob, proto.SetAttr{Mask: proto.Bits(proto.AttrGroup), GID: staff}, proto.ErrPerm, 0o4755},
+		"or touches it":                     {bob, proto.SetAttr{Mask: proto.Bits(proto.AttrMtimeSet), MtimeNow: true}, proto.ErrAccess, 0o4755},
+		"or truncates his open file":        {bob, truncate, proto.OK, 0o755},
+		"setgid for a group of others":      {alice, mode(0o2755), proto.OK, 0o755},
+		"and by root":                       {0, mode(0o2755), proto.OK, 0o2755},
+	} {
+		w := wireForAll(t)
+		f, _, err := w.x.vol.Create(store.Root, "f", store.Record{Kind: proto.Reg, Set: proto.SetAttr{Mode: 0o4755, UID: alice, GID: staff}})
+		must(t, err)
+		_, d := w.call(2, open("f", proto.AccessWrite))
+		d.Fixed(beforeOpenResult)
+		sid := proto.DecodeStateid(d)
+		st := w.callAs(c.by, 2, func(e *xdr.Encoder) {
+			e.U32(proto.OpPutfh)
+			e.Opaque(w.x.handle(f.Ino))
+			e.U32(proto.OpSetattr)
+			sid.Encode(e)
+			c.set.Encode(e)
+		})
+		if f, err = w.x.vol.Attr(f.Ino); st != c.want || f.Mode != c.mode {
+			t.Errorf("%s: %v, and the mode is %#o: %v", name, st, f.Mode, err)
+		}
+	}
+}
+
+// Linux does not check the permission to read a file that it believes to have created.
+func TestOpenOfAnExistingFileReportsNoChange(t *testing.T) {
+	w := wireForAll(t)
+	f, _, err := w.x.vol.Create(store.Root, "f", store.Record{Kind: proto.Reg})
+	must(t, err)
+	_, err = w.x.vol.SetAttr(f.Ino, mode(0o711), store.Origin{})
+	must(t, err)
+	st, d := w.call(2, open("f", proto.AccessRead))
+	d.Fixed(beforeOpenResult + 16 + 4) // the stateid and the flag of change_info4
+	if before, after := d.U64(), d.U64(); st != proto.OK || before != after {
+		t.Errorf("%v, from %d to %d", st, before, after)
+	}
 }
 
 // The kernel's client leaves it to the server to clear setuid bits.
@@ -337,17 +419,16 @@ func TestChangesClearSetuidBits(t *testing.T) {
 		"deallocate": {3, onFile(proto.OpDeallocate, span), false},
 		"truncate":   {3, onFile(proto.OpSetattr, size.Encode), false},
 		"O_TRUNC":    {2, openWith("f", proto.AccessWrite, size), false},
-		"chown":      {3, onFile(proto.OpSetattr, proto.SetAttr{Mask: proto.Bits(proto.AttrOwner)}.Encode), true},
+		"chown":      {3, onFile(proto.OpSetattr, owner(1000).Encode), true},
 	} {
 		for before, want := range map[uint32]uint32{0o4777: 0o777, 0o6777: 0o777, 0o2666: 0o2666} {
 			for uid, want := range map[uint32]uint32{1000: want, 0: map[bool]uint32{true: want, false: before}[change.byRoot]} {
 				w.call(2, open("f", proto.AccessWrite))
 				f, _, err := w.x.vol.Lookup(store.Root, "f")
 				must(t, err)
-				_, err = w.x.vol.SetAttr(f.Ino, mode(before), store.Origin{})
+				_, err = w.x.vol.SetAttr(f.Ino, proto.SetAttr{Mask: proto.Bits(proto.AttrMode, proto.AttrOwner), Mode: before, UID: 1000}, store.Origin{})
 				must(t, err)
-				w.seq++
-				st, _ := w.raw(w.requestOf(uid, w.seq, change.ops, change.encode))
+				st := w.callAs(uid, change.ops, change.encode)
 				if a, err := w.x.vol.Attr(f.Ino); st != proto.OK || a.Mode != want {
 					t.Errorf("%s by user %d: %v; %#o has become %#o, %v", name, uid, st, before, a.Mode, err)
 				}
@@ -365,6 +446,17 @@ func TestFreeStateidOfOpenFile(t *testing.T) {
 		proto.Current.Encode(e)
 	}); st != proto.ErrLocksHeld {
 		t.Fatal(st)
+	}
+}
+
+func TestSequenceNumbersOfStateidsWrap(t *testing.T) {
+	x, o := &export{bootTag: 7}, &openState{id: 1, seq: math.MaxUint32}
+	c := &client{opens: map[uint64]*openState{o.id: o}}
+	o.seq = nextSeq(o.seq)
+	for seq, want := range map[uint32]proto.Status{math.MaxUint32: proto.ErrOldStateid, 0: proto.OK, 1: proto.OK, 2: proto.ErrBadStateid} {
+		if _, _, st := x.find(c, x.stateid(o.id, seq)); st != want {
+			t.Errorf("number %d: %v, want %v", seq, st, want)
+		}
 	}
 }
 

@@ -135,13 +135,17 @@ func (x *export) find(c *client, s proto.Stateid) (o *openState, l *lockState, s
 		return nil, nil, proto.ErrBadStateid
 	}
 	switch {
-	case s.Seq > seq:
-		return nil, nil, proto.ErrBadStateid
-	case s.Seq != 0 && s.Seq < seq:
+	case s.Seq == 0 || s.Seq == seq:
+		return o, l, proto.OK
+	case int32(s.Seq-seq) < 0: // the numbers wrap
 		return nil, nil, proto.ErrOldStateid
 	}
-	return o, l, proto.OK
+	return nil, nil, proto.ErrBadStateid
 }
+
+// nextSeq returns the sequence number of a stateid after a change. It skips 0, which stands for the current one
+// (RFC 8881 section 8.2.2).
+func nextSeq(seq uint32) uint32 { return max(seq+1, 1) }
 
 // find returns the state to which a stateid of the request refers. Called with export.mu held.
 func (c *compound) find(s proto.Stateid) (*openState, *lockState, proto.Status) {

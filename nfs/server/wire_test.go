@@ -173,6 +173,13 @@ func (w *wire) call(n int, ops func(e *xdr.Encoder)) (proto.Status, *xdr.Decoder
 	return w.raw(w.request(w.seq, n, ops))
 }
 
+// callAs is call for another user than root.
+func (w *wire) callAs(uid uint32, n int, ops func(e *xdr.Encoder)) proto.Status {
+	w.seq++
+	st, _ := w.raw(w.requestOf(uid, w.seq, n, ops))
+	return st
+}
+
 func mkdir(name string) func(*xdr.Encoder) {
 	return func(e *xdr.Encoder) {
 		e.U32(proto.OpPutrootfh)
