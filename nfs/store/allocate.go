@@ -29,8 +29,10 @@ func (v *Volume) Allocate(ino Ino, off, n uint64) (lsn uint64, err error) {
 		if off+n > MaxFileSize {
 			return syscall.EFBIG
 		}
-		err := v.mayAllocate(max(size, off+n)-size, n)
-		if err == nil && off+n > size {
+		grows, has := max(size, off+n)-size, min(size, v.Used(Attr{Ino: ino, Kind: proto.Reg, Size: size}))
+		lacks := min(n, size+grows-has) // at most
+		err := v.mayAllocate(grows, lacks)
+		if err == nil && grows > 0 {
 			size = off + n
 			_, err = v.resize(&Record{Op: OpSetAttr, Ino: ino, Set: proto.SetAttr{Mask: proto.Bits(proto.AttrSize), Size: size}}, f)
 		}
@@ -44,7 +46,7 @@ func (v *Volume) Allocate(ino Ino, off, n uint64) (lsn uint64, err error) {
 		v.files.markDirty(f)
 		allocating.Lock() // only now: resize may wait for the copies of this volume
 		defer allocating.Unlock()
-		if err := v.mayAllocate(0, n); err != nil {
+		if err := v.mayAllocate(0, lacks); err != nil {
 			return err
 		}
 		if err = fallocate(h, 0, off, n); err == unix.ENOSPC {

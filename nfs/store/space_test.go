@@ -446,6 +446,22 @@ func TestAllocationsAtOnceLeaveSpaceForOthers(t *testing.T) {
 	}
 }
 
+// Databases repeat posix_fallocate(3) for a whole file, to make it longer and at each start.
+func TestAllocationNeedsOnlyTheSpaceThatTheFileLacks(t *testing.T) {
+	const size = 100 << 20
+	v := open(t, filepath.Join(needs.Disk(t, fmt.Sprint(size)), "v"), Options{Reserve: size / 20})
+	defer crash(v)
+	ino := create(t, v, "f")
+	for _, c := range []struct {
+		n    uint64
+		want error
+	}{{60 << 20, nil}, {60 << 20, nil}, {61 << 20, nil}, {96 << 20, syscall.ENOSPC}} {
+		if _, err := v.Allocate(ino, 0, c.n); !errors.Is(err, c.want) {
+			t.Errorf("%d MiB: %v, want %v", c.n>>20, err, c.want)
+		}
+	}
+}
+
 // A copy whose disk counts as full waits before it is made again, and people are told to free space.
 func TestMissingDirectoryIsNoFullDisk(t *testing.T) {
 	v, ino, _ := filled(t, t.TempDir())
