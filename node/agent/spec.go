@@ -146,7 +146,7 @@ func containerSpec(cfg Config, t model.Task, spec model.AppSpec, mounts []mount)
 		c.Search, c.DNSOptions = searchDomains(t.App), resolverOptions
 	}
 	for _, m := range mounts {
-		c.Mounts = append(c.Mounts, runtime.Mount{Source: m.dir, Destination: m.Path, ReadOnly: m.ReadOnly, Whole: m.HostPath == "" && !m.ReadOnly})
+		c.Mounts = append(c.Mounts, runtime.Mount{Source: m.dir, Destination: m.Path, ReadOnly: m.ReadOnly, Whole: !m.ReadOnly})
 	}
 	if c.Network == runtime.NetworkBridge {
 		c.Ports = mappings(t, spec)

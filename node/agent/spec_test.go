@@ -3,6 +3,8 @@ package agent
 import (
 	"strings"
 	"testing"
+
+	"appliance/raft/model"
 )
 
 // With the digest of its release, an image comes from the cluster's registry,
@@ -23,6 +25,15 @@ func TestImagesComeFromTheCluster(t *testing.T) {
 		}
 		if got := localImage(image, registry); got != tc.want {
 			t.Errorf("%s: %s, want %s", tc.image, got, tc.want)
+		}
+	}
+}
+
+// Docker would keep a VOLUME of the image apart, and delete a database with its instance.
+func TestWritableMountsAreWhole(t *testing.T) {
+	for _, m := range []model.VolumeMount{{Name: "db"}, {HostPath: "/srv/db"}, {NFS: "files:/db"}, {HostPath: "/srv/db", ReadOnly: true}} {
+		if got := containerSpec(Config{}, model.Task{}, model.AppSpec{}, []mount{{VolumeMount: m}}).Mounts[0]; got.Whole == m.ReadOnly {
+			t.Errorf("%+v has become %+v", m, got)
 		}
 	}
 }
