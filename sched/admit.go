@@ -20,7 +20,7 @@ func Admit(s *state.Snapshot, spec *model.AppSpec) error {
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(admitName(s, spec.ID), admitSecrets(s, env.Name, spec)); err != nil {
+	if err := cmp.Or(admitName(s, spec.ID), admitSecrets(s, env.Name, spec), admitOutside(s, spec)); err != nil {
 		return err
 	}
 	if spec.Instances == 0 {
@@ -87,6 +87,43 @@ func admitName(s *state.Snapshot, id string) error {
 		}
 	}
 	return nil
+}
+
+// admitOutside refuses to let an app begin to write to a host path or an NFS export to which it writes in another
+// environment: a promotion would start a second database on the files of the first. Marathon's documents cannot say
+// that this is meant, and are admitted.
+func admitOutside(s *state.Snapshot, spec *model.AppSpec) error {
+	if !spec.DeclaresShared() {
+		return nil
+	}
+	_, name := model.SplitAppID(spec.ID)
+	for _, m := range spec.Volumes {
+		if m.Outside() == "" || m.Shared || writesThere(s, spec.ID, m, spec) {
+			continue
+		}
+		for env := range state.Environments.All(s) {
+			if other := model.AppID(env.Name, name); writesThere(s, other, m, spec) {
+				return model.Errorf(model.CodeConflict, "%s may not write to %s", spec.ID, m.Outside()).
+					Because("%s does, and two databases would destroy each other's files", other).
+					Try("use a named volume, or a path with {env} in it; if both are meant to have these files, mount them read-only or with shared: true")
+			}
+		}
+	}
+	return nil
+}
+
+// writesThere reports whether the present release of an app writes to the place of a mount that spec has. A host path is
+// the same place if both can run on one node only.
+func writesThere(s *state.Snapshot, id string, m model.VolumeMount, spec *model.AppSpec) bool {
+	a := state.Apps.Get(s, id)
+	if a == nil {
+		return false
+	}
+	r := state.Releases.Get(s, model.ReleaseKey(id, a.Release))
+	if r == nil || !slices.ContainsFunc(r.Spec.Volumes, func(o model.VolumeMount) bool { return o.Outside() == m.Outside() }) {
+		return false
+	}
+	return m.NFS != "" || spec.PinnedTo() != "" && spec.PinnedTo() == r.Spec.PinnedTo() || len(emptyAgents(s)) == 1
 }
 
 // admitLocal refuses a writer that expects copies and backups of a volume that has none, or the reverse, and a

@@ -196,3 +196,52 @@ func TestLocalVolumeOnAMasterWithoutApps(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestEnvironmentsDoNotWriteToOneDirectory(t *testing.T) {
+	dir, export := model.VolumeMount{HostPath: "/srv/db"}, model.VolumeMount{NFS: "files:/db"}
+	for name, tt := range map[string]struct {
+		mount            model.VolumeMount
+		nodes            int
+		test, production string // the nodes to which they are pinned
+		want             model.Code
+	}{
+		"one node for both":       {dir, 2, "n0", "n0", model.CodeConflict},
+		"no other node":           {dir, 1, "", "", model.CodeConflict},
+		"an NFS server":           {export, 2, "n0", "n1", model.CodeConflict},
+		"a node for each":         {dir, 2, "n0", "n1", ""},
+		"a directory of any node": {dir, 2, "", "", ""},
+		"a directory for each":    {model.VolumeMount{HostPath: "/srv/{env}"}, 1, "", "", ""},
+		"an export for each":      {model.VolumeMount{NFS: "files:/{env}"}, 1, "", "", ""},
+		"shared":                  {model.VolumeMount{HostPath: "/srv/db", Shared: true}, 1, "", "", ""},
+		"read-only":               {model.VolumeMount{HostPath: "/srv/db", ReadOnly: true}, 1, "", "", ""},
+		"a device":                {model.VolumeMount{HostPath: "/dev/dri"}, 1, "", "", ""},
+	} {
+		c := commandtest.New()
+		c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Level: command.Speaks}, Environments: []model.Environment{{Name: "test"}, {Name: "production"}}})
+		for i := range tt.nodes {
+			c.Must(&command.RegisterNode{Node: model.Node{ID: fmt.Sprint("n", i), Name: fmt.Sprint("n", i), Role: model.RoleAgent, Level: command.Speaks}})
+		}
+		in := func(env, node string) *model.AppSpec {
+			tt.mount.Path = "/data"
+			spec := model.DefaultSpec()
+			spec.ID, spec.Explicit, spec.Image, spec.Volumes = "/"+env+"/db", true, "db", []model.VolumeMount{tt.mount}
+			spec = spec.InEnv(env)
+			if node != "" {
+				spec.Constraints = []model.Constraint{model.Pin(node)}
+			}
+			return &spec
+		}
+		release := func(spec *model.AppSpec) {
+			c.Must(&command.CreateRelease{Release: model.Release{App: spec.ID, Spec: *spec}, Deployment: model.Deployment{ID: spec.ID}})
+		}
+		release(in("test", tt.test))
+		promoted := in("production", tt.production)
+		if err := Admit(c.Store.Snapshot(), promoted); (err == nil) != (tt.want == "") || err != nil && model.CodeOf(err) != tt.want {
+			t.Errorf("%s: %v", name, err)
+		}
+		release(promoted) // as an older version would have
+		if err := Admit(c.Store.Snapshot(), promoted); err != nil {
+			t.Errorf("%s, deployed again: %v", name, err)
+		}
+	}
+}

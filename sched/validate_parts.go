@@ -82,7 +82,6 @@ func validateVolumes(f *faults, volumes []model.VolumeMount) {
 		sources := slices.DeleteFunc([]string{v.Name, v.HostPath, v.NFS}, func(s string) bool { return s == "" })
 		f.check(len(sources) == 1, at, "needs one of name, hostPath and nfs")
 		f.check(v.Name == "" || model.ValidVolumeName(strings.ReplaceAll(v.Name, "{instance}", "0")), at+"/name", "%q: use up to 63 of a-z, A-Z, 0-9, _ . -, with a letter or digit first", v.Name)
-		f.check(v.Name != "" || !v.Shared, at+"/shared", "is for cluster volumes only")
 		f.check(v.Name != "" || !v.Local, at+"/local", "is for cluster volumes only")
 		f.check(v.Size == 0 || v.Name != "" && (!v.ReadOnly || v.Local), at+"/size", "is for local volumes, and other cluster volumes that the app writes to")
 		f.check(v.Size == 0 || v.Size >= minVolumeSize && v.Size <= maxVolumeSize, at+"/size", "%d: write MiB, from %d to %d", v.Size, minVolumeSize, maxVolumeSize)

@@ -134,7 +134,7 @@ func (w *writer) volumes(ctx context.Context) error {
 // reportOutside names the places outside of volumes where an app may have data.
 func (w *writer) reportOutside(app string, spec *model.AppSpec) {
 	for _, m := range spec.Volumes {
-		if place := cmp.Or(m.HostPath, m.NFS); place != "" && !m.ReadOnly {
+		if place := m.Outside(); place != "" {
 			w.report(fmt.Sprintf("leaving out %s of %s, which is not a volume of the cluster: back it up with another program", place, app))
 		}
 	}

@@ -78,13 +78,13 @@ type Port struct {
 // VolumeMount mounts a cluster volume by name, a host directory by path, or what another NFS server exports.
 type VolumeMount struct {
 	Name     string `json:"name,omitempty"`          // volume of the cluster; {env} becomes the environment, {instance} the number of the instance
-	HostPath string `json:"hostPath,omitempty"`      // directory of the node, instead of a cluster volume
-	NFS      string `json:"nfs,omitempty" level:"5"` // directory of an NFS server that is not part of the cluster, as in files.example.org:/srv/photos, instead of a cluster volume
+	HostPath string `json:"hostPath,omitempty"`      // directory of the node, instead of a cluster volume; {env} becomes the environment
+	NFS      string `json:"nfs,omitempty" level:"5"` // directory of an NFS server that is not part of the cluster, as in files.example.org:/srv/photos, instead of a cluster volume; {env} becomes the environment
 	Path     string `json:"path"`                    // in the container
 	ReadOnly bool   `json:"readOnly,omitempty"`      // the container cannot write to it
 	// Shared allows several tasks to write at the same time; else a cluster volume
 	// has one writer. For specs of older versions see AppSpec.OneWriter.
-	Shared bool `json:"shared,omitempty" level:"3"` // several instances may write at the same time
+	Shared bool `json:"shared,omitempty" level:"3"` // several instances may write at the same time; with hostPath and nfs: the app may write there from several environments
 	// Local is for programs that replicate their data themselves. It counts when the volume is created.
 	Local bool `json:"local,omitempty" level:"4"` // on the disk of the node that runs the first instance: as fast as that disk, without copies. Instances that mount it run only there
 	// Size gives a local volume a file system of its own. A volume that was created without cannot get one.
@@ -189,7 +189,7 @@ type Release struct {
 }
 
 // InEnv returns a copy of the spec with "{env}" replaced by the environment in
-// route hosts, volume names, values of variables and names of secrets.
+// route hosts, sources of volumes, values of variables and names of secrets.
 func (s AppSpec) InEnv(env string) AppSpec {
 	fill := func(v string) string { return strings.ReplaceAll(v, "{env}", env) }
 	s.Routes = append([]Route(nil), s.Routes...)
@@ -204,7 +204,8 @@ func (s AppSpec) InEnv(env string) AppSpec {
 	}
 	s.Volumes = append([]VolumeMount(nil), s.Volumes...)
 	for i := range s.Volumes {
-		s.Volumes[i].Name = fill(s.Volumes[i].Name)
+		m := &s.Volumes[i]
+		m.Name, m.HostPath, m.NFS = fill(m.Name), fill(m.HostPath), fill(m.NFS)
 	}
 	if s.Env != nil {
 		vars := make(map[string]string, len(s.Env))

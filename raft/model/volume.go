@@ -1,9 +1,11 @@
 package model
 
 import (
+	"cmp"
 	"net/netip"
 	"path"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -25,6 +27,38 @@ func UnknownVolume(name string) *Error {
 
 // PerInstance reports whether every instance mounts a volume of its own.
 func (m VolumeMount) PerInstance() bool { return strings.Contains(m.Name, instanceMark) }
+
+// systemPaths exist on every machine, and have no data of apps.
+var systemPaths = []string{"/etc/localtime", "/etc/timezone", "/usr/share/zoneinfo", "/proc", "/sys", "/dev", "/lib/modules", "/etc/machine-id"}
+
+// OfSystem reports whether the mount is of a path that every machine has, such as a device.
+func (m VolumeMount) OfSystem() bool {
+	return slices.ContainsFunc(systemPaths, func(p string) bool { return m.HostPath == p || strings.HasPrefix(m.HostPath, p+"/") })
+}
+
+// Outside returns the host path or NFS export in which the mount lets an app keep data, "" for any other mount. The
+// cluster has no copies of such data, and cannot keep a second writer away from it.
+func (m VolumeMount) Outside() string {
+	if m.ReadOnly || m.OfSystem() {
+		return ""
+	}
+	return cmp.Or(m.HostPath, m.NFS)
+}
+
+// Pin returns the constraint that keeps an app on the node with a name.
+func Pin(node string) Constraint {
+	return Constraint{Attribute: "hostname", Operator: "IS", Value: node}
+}
+
+// PinnedTo returns the name of the node of the spec's Pin, "" if it has none.
+func (s *AppSpec) PinnedTo() string {
+	for _, c := range s.Constraints {
+		if c == Pin(c.Value) {
+			return c.Value
+		}
+	}
+	return ""
+}
 
 // Names matches the names of the volume for all instances.
 func (m VolumeMount) Names() *regexp.Regexp {
