@@ -290,14 +290,19 @@ func TestMissingDirectoriesAreMade(t *testing.T) {
 services:
   proxy:
     image: traefik
-    volumes: ["./acme.json:/acme.json", "./logs/new:/logs", {type: bind, source: ./absent, target: /absent, bind: {create_host_path: false}}]
+    volumes: ["./acme.json:/acme.json", "./logs/{env}:/logs", {type: bind, source: ./absent, target: /absent, bind: {create_host_path: false}}, "disk:/data"]
+volumes:
+  disk: {driver_opts: {type: none, o: bind, device: /mnt/absent/data}}
 `, "acme.json", "{}")
 	proxy := services["proxy"]
-	if err := proxy.MakeDirectories(); err != nil {
+	if len(proxy.Directories) != 2 {
+		t.Fatal("to be made are", proxy.Directories)
+	}
+	if err := proxy.MakeDirectories("test"); err != nil {
 		t.Fatal(err)
 	}
 	dir := filepath.Dir(proxy.Spec.Volumes[0].HostPath)
-	if info, err := os.Stat(filepath.Join(dir, "logs/new")); err != nil || !info.IsDir() {
+	if info, err := os.Stat(filepath.Join(dir, "logs/test")); err != nil || !info.IsDir() {
 		t.Error(err)
 	}
 	if _, err := os.Stat(filepath.Join(dir, "absent")); err == nil {
@@ -345,6 +350,28 @@ services:
 	web := services["web"]
 	if web.Spec.Routes[0].Host != "shop-{env}" || !web.Counted || web.Spec.Upgrade.Settle == nil || web.Spec.Upgrade.MinHealth != 1 || web.Spec.Checks[0].KillAfter != 15 {
 		t.Errorf("%+v", web.Spec)
+	}
+}
+
+// Nothing but the order of a deployment and the constraint keeps a database in a directory whole.
+func TestExtensionKeepsDirectoriesSafe(t *testing.T) {
+	services, _ := convert(t, `
+services:
+  settles: {image: db, volumes: ["./a:/data"], x-appliance: {upgrade: {settle: 10s}}}
+  placed: {image: db, volumes: ["./b:/data"], x-appliance: {constraints: [{attribute: disk, operator: IS, value: ssd}]}}
+  listed: {image: db, x-appliance: {volumes: [{nfs: "files:/db", path: /data}]}}
+  overlaps: {image: web, volumes: ["./c:/data"], x-appliance: {upgrade: {maxOver: 1}}}
+  media: {image: web, volumes: ["media:/media"], deploy: {update_config: {order: start-first}}}
+volumes:
+  media: {driver_opts: {type: none, o: bind, device: /mnt/media}, x-appliance: {shared: true}}
+`)
+	for name, want := range map[string]struct {
+		maxOver float64
+		node    string
+	}{"settles": {0, "ms1"}, "placed": {0, "ms1"}, "listed": {0, ""}, "overlaps": {1, "ms1"}, "media": {1, "ms1"}} {
+		if s := services[name].Spec; s.Upgrade.MaxOver != want.maxOver || s.Upgrade.MinHealth != want.maxOver || s.PinnedTo() != want.node || s.Volumes[0].Shared != (name == "media") {
+			t.Errorf("%s: %+v on %q with %+v", name, s.Upgrade, s.PinnedTo(), s.Volumes)
+		}
 	}
 }
 

@@ -60,9 +60,10 @@ func (s *Service) Complete(exposed, cmd []string, check *model.Check) (changed b
 	return changed
 }
 
-// MakeDirectories creates the directories that the service mounts and that do not exist, as Compose does.
-func (s *Service) MakeDirectories() error {
+// MakeDirectories creates the directories that the service mounts in an environment and that do not exist, as Compose does.
+func (s *Service) MakeDirectories(env string) error {
 	for _, dir := range s.Directories {
+		dir = strings.ReplaceAll(dir, "{env}", env)
 		if _, err := os.Stat(dir); err == nil {
 			continue // perhaps a file
 		}
@@ -346,6 +347,7 @@ func (c *converter) service(s *types.ServiceConfig) Service {
 		out.portless = nil
 	}
 	c.dropped(s, &spec, &out.Spec)
+	protectOutside(s, &spec, &out.Spec)
 	c.decimalModes(s, &out.Spec)
 	out.External = c.external(&out.Spec)
 	out.choosePorts()
@@ -519,10 +521,7 @@ func labels(spec *model.AppSpec) map[string]string {
 // update converts the way in which a release replaces the previous one. By default old and new
 // instances run side by side for a moment, except if they would write to the same files.
 func (c *converter) update(s *types.ServiceConfig, spec *model.AppSpec) {
-	u := &types.UpdateConfig{}
-	if s.Deploy != nil && s.Deploy.UpdateConfig != nil {
-		u = s.Deploy.UpdateConfig
-	}
+	u := updateConfig(s)
 	if u.Monitor > 0 {
 		settle := model.Duration(u.Monitor)
 		spec.Upgrade.Settle = &settle
@@ -539,4 +538,12 @@ func (c *converter) update(s *types.ServiceConfig, spec *model.AppSpec) {
 	case u.Parallelism != nil:
 		spec.Upgrade.MaxOver = share
 	}
+}
+
+// updateConfig returns that of a service, which is empty if the file has none.
+func updateConfig(s *types.ServiceConfig) *types.UpdateConfig {
+	if s.Deploy == nil || s.Deploy.UpdateConfig == nil {
+		return &types.UpdateConfig{}
+	}
+	return s.Deploy.UpdateConfig
 }

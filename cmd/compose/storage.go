@@ -163,8 +163,8 @@ func (c *converter) readSettings() {
 		switch err := decode(v.Extensions[Extension], &ext); {
 		case err != nil:
 			c.refuse("", "%s of the volume %s is not valid: %v; it may have size (in MiB), local and shared", Extension, key, err)
-		case knownOptions(map[string]any{"type": v.DriverOpts["type"], "o": v.DriverOpts["o"]}):
-			c.refuse("", "%s of the volume %s is only for volumes of the cluster: remove it, or driver_opts", Extension, key)
+		case (ext.Size != 0 || ext.Local || v.DriverOpts["type"] == "tmpfs") && knownOptions(map[string]any{"type": v.DriverOpts["type"], "o": v.DriverOpts["o"]}):
+			c.refuse("", "%s of the volume %s is only for volumes of the cluster, except shared for a directory: remove it, or driver_opts", Extension, key)
 		case ext.Size != 0 && !written && !ext.Local:
 			c.warn("", "the size of the volume %s has no effect: no service writes to it", key)
 		}
@@ -183,6 +183,23 @@ func (c *converter) dropped(s *types.ServiceConfig, before, after *model.AppSpec
 	for _, v := range s.Volumes {
 		if _, has := c.settings[v.Source]; has && listsVolumes(s) {
 			c.warn(s.Name, "%s of the volume %s has no effect, because that of the service has volumes", Extension, v.Source)
+		}
+	}
+}
+
+// protectOutside does for data outside of the cluster's volumes what the extension has undone or left out without saying
+// so: the service stays on the machine with its directories, and a single instance ends before the next one starts.
+// Nothing else keeps a second server away from such data.
+func protectOutside(s *types.ServiceConfig, before, after *model.AppSpec) {
+	ext, _ := s.Extensions[Extension].(map[string]any)
+	upgrade, _ := ext["upgrade"].(map[string]any)
+	ordered := upgrade["minHealth"] != nil || upgrade["maxOver"] != nil || updateConfig(s).Order == "start-first"
+	for _, m := range after.Volumes {
+		if m.Outside() != "" && after.Instances <= 1 && !ordered {
+			after.Upgrade.MinHealth, after.Upgrade.MaxOver = 0, 0
+		}
+		if m.HostPath != "" && !m.OfSystem() && after.PinnedTo() == "" && before.PinnedTo() != "" {
+			after.Constraints = append(after.Constraints, model.Pin(before.PinnedTo()))
 		}
 	}
 }
@@ -221,11 +238,18 @@ func (c *converter) share(s *Service) {
 	if listsVolumes(&file) {
 		return
 	}
-	overlaps := file.Deploy != nil && file.Deploy.UpdateConfig != nil && file.Deploy.UpdateConfig.Order == "start-first"
+	overlaps := updateConfig(&file).Order == "start-first"
 	scaled := !s.Counted && c.machine.Scaled[s.App]
 	for i := range s.Spec.Volumes {
 		m := &s.Spec.Volumes[i]
+		var wanted *bool
+		for _, v := range file.Volumes {
+			if v.Target == m.Path {
+				wanted = c.settings[v.Source].Shared
+			}
+		}
 		if m.Name == "" || m.ReadOnly {
+			m.Shared = m.Outside() != "" && wanted != nil && *wanted
 			continue
 		}
 		others, staying := false, false
@@ -235,12 +259,6 @@ func (c *converter) share(s *Service) {
 			}
 		}
 		m.Shared = s.Spec.Instances > 1 || staying || others && (s.Spec.Once || overlaps || scaled)
-		var wanted *bool
-		for _, v := range file.Volumes {
-			if v.Target == m.Path {
-				wanted = c.settings[v.Source].Shared
-			}
-		}
 		switch {
 		case wanted != nil && *wanted:
 			m.Shared = true
@@ -283,6 +301,7 @@ func (c *converter) declared(v types.ServiceVolumeConfig) types.ServiceVolumeCon
 	options := c.Volumes[v.Source].DriverOpts
 	if flags := strings.Split(options["o"], ","); v.Type == types.VolumeTypeVolume && slices.Contains(flags, "bind") {
 		v.Type, v.Source, v.ReadOnly = types.VolumeTypeBind, options["device"], v.ReadOnly || slices.Contains(flags, "ro")
+		v.Bind = &types.ServiceVolumeBind{} // as with Docker it must exist: its disk may not be mounted
 	}
 	return v
 }
@@ -320,9 +339,6 @@ func (c *converter) export(s *types.ServiceConfig, volume string) (m model.Volum
 	return m, true
 }
 
-// everywhere are paths that exist on every machine.
-var everywhere = []string{"/etc/localtime", "/etc/timezone", "/usr/share/zoneinfo", "/proc", "/sys", "/dev", "/lib/modules", "/etc/machine-id"}
-
 // bind mounts a file or directory of this machine. The content of configuration files is deployed with the app, so that
 // it can run on any node; that of private files as secrets. For all others it mounts the path itself, and returns true.
 func (c *converter) bind(s *types.ServiceConfig, v types.ServiceVolumeConfig, spec *model.AppSpec, o *model.ContainerOptions) bool {
@@ -331,7 +347,7 @@ func (c *converter) bind(s *types.ServiceConfig, v types.ServiceVolumeConfig, sp
 		c.warn(s.Name, "there is no Docker whose socket it could use")
 		return false
 	}
-	if slices.ContainsFunc(everywhere, func(p string) bool { return mount.HostPath == p || strings.HasPrefix(mount.HostPath, p+"/") }) {
+	if mount.OfSystem() {
 		spec.Volumes = append(spec.Volumes, mount)
 		return false
 	}
@@ -357,8 +373,7 @@ func (c *converter) bind(s *types.ServiceConfig, v types.ServiceVolumeConfig, sp
 		return false
 	}
 	spec.Volumes = append(spec.Volumes, mount)
-	pin := model.Constraint{Attribute: "hostname", Operator: "IS", Value: c.machine.Node}
-	if !slices.Contains(spec.Constraints, pin) {
+	if pin := model.Pin(c.machine.Node); !slices.Contains(spec.Constraints, pin) {
 		spec.Constraints = append(spec.Constraints, pin)
 		if !c.machine.Alone {
 			c.warn(s.Name, "runs on %s only, because it mounts directories of it; a named volume can be used from every node", c.machine.Node)

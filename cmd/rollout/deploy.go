@@ -25,7 +25,7 @@ func (p *Project) Prepare(ctx context.Context) error {
 		return err
 	}
 	for _, s := range p.Services {
-		if err := s.MakeDirectories(); err != nil {
+		if err := s.MakeDirectories(p.Env); err != nil {
 			return err
 		}
 	}

@@ -93,6 +93,9 @@ func New(ctx context.Context, files *compose.Loaded, to Target) (*Project, error
 	if err := p.checkNames(ctx, st.Apps); err != nil {
 		return nil, err
 	}
+	if err := p.checkMachine(ctx); err != nil {
+		return nil, err
+	}
 	return p, p.readVersions(ctx)
 }
 
@@ -154,6 +157,38 @@ func (p *Project) checkRoutes(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// checkMachine refuses to move a service away from the machine whose directories have its data, as a deployment from
+// another machine would: it would begin with empty ones.
+func (p *Project) checkMachine(ctx context.Context) error {
+	for _, s := range p.Services {
+		app, exists := p.apps[p.AppID(&s)]
+		if !exists || s.Spec.PinnedTo() == "" || dataDirectory(&s.Spec) == "" {
+			continue
+		}
+		present, err := releasesOf(ctx, p.API, []api.AppView{app}, func(api.AppView) bool { return true })
+		if err != nil {
+			return err
+		}
+		for _, r := range present {
+			if node, dir := r.Spec.PinnedTo(), dataDirectory(&r.Spec); node != "" && dir != "" && node != s.Spec.PinnedTo() {
+				return model.Errorf(model.CodeConflict, "%s would move to %s without its data", s.Name, s.Spec.PinnedTo()).Because("it writes to %s of %s", dir, node).
+					Try("deploy on %s; or to move it: appliance stop %s, copy the directory, and deploy again", node, app.ID)
+			}
+		}
+	}
+	return nil
+}
+
+// dataDirectory returns a directory of its machine to which an app writes, "" if there is none.
+func dataDirectory(spec *model.AppSpec) string {
+	for _, m := range spec.Volumes {
+		if m.HostPath != "" && m.Outside() != "" {
+			return m.HostPath
+		}
+	}
+	return ""
 }
 
 // checkVolumes refuses a project whose external volumes do not exist: the cluster would create empty ones.

@@ -17,8 +17,9 @@ import (
 // cluster is an API that accepts everything. Every service is new and becomes healthy, except fails.
 type cluster struct {
 	mu       sync.Mutex
-	requests []string // "plan db", "deploy db", "stop db"
-	secrets  uint64   // version of all secrets
+	requests []string        // "plan db", "deploy db", "stop db"
+	secrets  uint64          // version of all secrets
+	releases []model.Release // of every app
 	fails    string
 	alone    string // its present release is the only writer of the volumes
 	// started is called when the instance of a service runs, and is not healthy yet.
@@ -37,7 +38,12 @@ func (c *cluster) count(request string) int {
 	return len(slices.DeleteFunc(slices.Clone(c.requests), func(r string) bool { return r != request }))
 }
 
-func (c *cluster) Get(context.Context, string, any) error { return nil }
+func (c *cluster) Get(_ context.Context, _ string, out any) error {
+	if out, ok := out.(*[]model.Release); ok {
+		*out = slices.Clone(c.releases)
+	}
+	return nil
+}
 
 func (c *cluster) Post(_ context.Context, _ string, in, out any) error {
 	switch in := in.(type) {
@@ -167,5 +173,28 @@ func TestSecondWriterWaitsForTheFirst(t *testing.T) {
 				t.Errorf("needed %v: %v, %q", needed, err, c.requests)
 			}
 		})
+	}
+}
+
+func TestServiceStaysWithItsDirectory(t *testing.T) {
+	on := func(node string, m model.VolumeMount) model.AppSpec {
+		return model.AppSpec{Constraints: []model.Constraint{model.Pin(node)}, Volumes: []model.VolumeMount{m}}
+	}
+	data, pages := model.VolumeMount{HostPath: "/srv/data"}, model.VolumeMount{HostPath: "/srv/pages", ReadOnly: true}
+	for name, tt := range map[string]struct {
+		from, to model.AppSpec
+		refused  bool
+	}{
+		"another machine":  {on("srv1", data), on("srv2", data), true},
+		"the same":         {on("srv1", data), on("srv1", data), false},
+		"it has only read": {on("srv1", pages), on("srv2", data), false},
+		"it gives that up": {on("srv1", data), on("srv2", model.VolumeMount{Name: "data"}), false},
+	} {
+		p := &Project{Project: &compose.Project{Name: "shop", Services: []compose.Service{{Name: "db", App: "shop/db", Spec: tt.to}}},
+			API: &cluster{releases: []model.Release{{Version: 1, Spec: tt.from}}}, Env: "test",
+			apps: map[string]api.AppView{"/test/shop/db": {App: &model.App{ID: "/test/shop/db", Release: 1}}}}
+		if err := p.checkMachine(t.Context()); (err != nil) != tt.refused {
+			t.Errorf("%s: %v", name, err)
+		}
 	}
 }
