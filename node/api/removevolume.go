@@ -47,6 +47,9 @@ func (s *Server) removeVolume(w http.ResponseWriter, r *http.Request) error {
 	if vol == nil {
 		return model.UnknownVolume(name)
 	}
+	if err := command.CheckUnused(snap, name); err != nil {
+		return err
+	}
 	c := command.NewDeleteVolume(snap, vol, time.Now().UTC())
 	if command.Level(c) > command.ClusterLevel(snap) {
 		return model.Errorf(model.CodeConflict, "volume %s cannot be removed now", name).

@@ -52,6 +52,7 @@ func TestRemoveVolumeOfAnAppThatStops(t *testing.T) {
 	}{
 		"runs":        {func(*fixture) {}, time.Second, http.StatusConflict, "stop the app first"},
 		"restarts":    {func(h *fixture) { h.Stop("db.1") }, time.Second, http.StatusConflict, "stop the app first"},
+		"has crashed": {func(h *fixture) { h.Observe("db.1", model.TaskFailed, nil) }, time.Minute, http.StatusConflict, "next instance"},
 		"ends":        {stop, 10 * time.Second, http.StatusOK, ""},
 		"ends slowly": {stop, time.Minute, http.StatusConflict, "still stopping"},
 		"is deployed again": {func(h *fixture) { stop(h); time.AfterFunc(time.Second, func() { h.Deploy(spec) }) },

@@ -109,13 +109,13 @@ func (v *Service) clone(ctx context.Context, from, to string, replace bool, sett
 	case old != nil && !replace:
 		return taken(to)
 	case replace:
-		if err := command.CheckUnmounted(snap, to); err != nil { // the log decides, but the copy may take hours
+		if err := command.CheckUnused(snap, to); err != nil { // the log decides, but the copy may take hours
 			return err
 		}
 	}
 	made, err := v.duplicate(ctx, source, to)
 	if err == nil && replace {
-		v.sync(ctx) // without a leader, the entry fails, too
+		err = v.awaitCurrent(ctx, to)
 	}
 	like := settings(*source)
 	if err == nil && replace && (like == nil || like.Identity() != old.Identity()) { // the user has not given up the data of another one
@@ -124,6 +124,24 @@ func (v *Service) clone(ctx context.Context, from, to string, replace bool, sett
 	}
 	return v.finish(ctx, made, err, like, old)
 }
+
+// awaitCurrent returns when this master has the newest state. One that cannot store the log would have the others delete a
+// volume, and never serve its successor.
+func (v *Service) awaitCurrent(ctx context.Context, volume string) error {
+	ctx, cancel := context.WithTimeout(ctx, currentTime)
+	defer cancel()
+	for !v.sync(ctx) {
+		if sleep.For(ctx, retryEvery) != nil {
+			return model.Errorf(model.CodeUnavailable, "volume %s was not restored, and nothing has changed", volume).Because("this master cannot get the newest state").
+				Try("see whether it has a leader, and whether its disk works: appliance doctor; or repeat the command on another master")
+		}
+	}
+	return nil
+}
+
+// currentTime limits the waits for the state before and after a copy is installed. That may have taken hours, and should
+// outlast an election.
+const currentTime = 30 * time.Second
 
 // finish installs what Restore has made with the settings of like, or deletes it after an error. For old see install.
 func (v *Service) finish(ctx context.Context, made model.Volume, err error, like, old *model.Volume) error {
@@ -185,8 +203,11 @@ func (v *Service) install(ctx context.Context, made model.Volume, old *model.Vol
 	if err != nil {
 		return command.Unsure(res, err), err
 	}
+	ctx, cancel := context.WithTimeout(ctx, currentTime)
+	defer cancel()
 	if err := v.Store.WaitIndex(ctx, res.Index); err != nil {
-		return true, err
+		return true, model.Errorf(model.CodeUnavailable, "volume %s may have been made, but is not served", made.Name).Because("this master has its only copy, and cannot get the newest state").
+			Try("see whether its disk works: appliance doctor; or on another master, delete the volume and repeat the command")
 	}
 	if now := state.Volumes.Get(v.Store.Snapshot(), made.Name); now == nil || now.Identity() != made.Identity() {
 		return false, cmp.Or[error](res.Refusal(), taken(made.Name))

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"appliance/node/doctor"
@@ -339,5 +340,41 @@ func TestCopyEndsOnAMasterThatIsCutOffMeanwhile(t *testing.T) {
 	eventually(t, "the copy ends", func() bool { return len(without) == 1 })
 	if err := <-without; !strings.Contains(fmt.Sprint(err), "lost contact") || len(withLeader) > 0 {
 		t.Errorf("without a leader: %v; with one, %d copies have ended", err, len(withLeader))
+	}
+}
+
+// The others would delete the old volume, and this master would never hear of the new one.
+func TestMasterWithoutTheNewestStateRestoresNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, v := singleMaster(t)
+		c.Must(&command.PutVolume{Volume: model.Volume{Name: "to", ID: "old"}})
+		v.Sync = func(context.Context) error { return errors.New("the disk is full") }
+		err := v.Replace(t.Context(), "data", "to")
+		if to := state.Volumes.Get(c.Store.Snapshot(), "to"); model.CodeOf(err) != model.CodeUnavailable || to.ID != "old" || len(v.server.Volumes()) != 1 {
+			t.Errorf("%v; the state has %s, the master %v", err, to.Identity(), v.server.Volumes())
+		}
+		v.Proposer = proposeFunc(func(context.Context, command.Command) (command.Result, error) {
+			return command.Result{Index: 1 << 40}, nil
+		})
+		if err := v.Clone(t.Context(), "data", "new", ""); model.CodeOf(err) != model.CodeUnavailable || len(v.server.Volumes()) != 2 {
+			t.Errorf("an entry that does not arrive: %v; the master has %v", err, v.server.Volumes())
+		}
+	})
+}
+
+// Its master was lost before it has served it, and returns without the disk.
+func TestCloneIsNeverCreatedAgainEmpty(t *testing.T) {
+	c, v := singleMaster(t)
+	made, err := v.duplicate(t.Context(), state.Volumes.Get(c.Store.Snapshot(), "data"), "clone")
+	if err = errors.Join(err, v.Discard(made)); err != nil {
+		t.Fatal(err)
+	}
+	c.Must(&command.PutVolume{Volume: made})
+	v.findOrphans()
+	for _, after := range []time.Duration{0, unsureTime} {
+		v.deleteOrphans(t.Context(), time.Now().Add(after))
+		if err := v.lead(&made); !strings.Contains(fmt.Sprint(err), "its data is gone") {
+			t.Errorf("after %s: %v", after, err)
+		}
 	}
 }

@@ -66,7 +66,7 @@ func (v *Service) packIntact(w io.Writer, vol *model.Volume, tree shell.Tree, na
 	case at != nil && at.Op == "read" && errors.Is(err, syscall.EIO) && v.server.HasDamage(vol.Identity()):
 		failed := model.Errorf(model.CodeConflict, "%s in volume %s cannot be copied", at.Path, vol.Name).Because("it is damaged")
 		if info.IsDir() {
-			return failed.Try("repeat the command, which then leaves out damaged files")
+			return failed.Try(repeatCopy + ", which then leaves out damaged files")
 		}
 		return failed.Try(fix)
 	case err == nil && intact.count > 0:

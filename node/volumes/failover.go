@@ -185,9 +185,9 @@ func (v *Service) interrupted(ctx context.Context, vol *model.Volume, do shell.A
 		}
 	}
 	snap := v.Store.Snapshot()
-	verb, why, fix := "read", "", "see whether it is down or cut off: appliance doctor; then repeat the command, on another master if only this one has the fault"
+	verb, why, fix := "read", "", "see whether it is down or cut off: appliance doctor; then "+repeatCopy+", on another master if only this one has the fault"
 	if moved := departure(snap, vol); moved != nil {
-		why, fix = moved.Error(), "repeat the command"
+		why, fix = moved.Error(), repeatCopy
 	} else if e, _ := errors.AsType[*model.Error](cause); e != nil {
 		why = strings.TrimSuffix(e.What+": "+e.Why, ": ")
 	}

@@ -201,12 +201,15 @@ func (v *Service) checkServed(ctx context.Context, vol *model.Volume) error {
 	return departed(v.Store.Snapshot(), vol)
 }
 
+// repeatCopy is the advice after a copy has ended half way. The same command would put a directory into its own partial copy.
+const repeatCopy = "repeat the command (with /. after the source, if it has made the destination directory)"
+
 // departed is the error of an action on a volume that has left its primary.
 func departed(snap *state.Snapshot, vol *model.Volume) error {
 	if identified(snap, vol.Identity()) == nil {
 		return model.Errorf(model.CodeConflict, "the command was interrupted").Because("volume %s was deleted or restored meanwhile", vol.Name).Try("list the volumes: appliance volumes")
 	}
-	return model.Errorf(model.CodeUnavailable, "the command was interrupted").Because("volume %s has moved to another master", vol.Name).Try("repeat the command")
+	return model.Errorf(model.CodeUnavailable, "the command was interrupted").Because("volume %s has moved to another master", vol.Name).Try(repeatCopy)
 }
 
 // fileError explains an error of a tree.
@@ -245,7 +248,7 @@ func (v *Service) tree(ctx context.Context, vol *model.Volume) (tree shell.Tree,
 	if vol.Local {
 		root, err := v.openLocal(ctx, vol)
 		if errors.Is(err, fs.ErrNotExist) {
-			err = model.Errorf(model.CodeConflict, "volume %s has no files yet", vol.Name).Because("its first instance makes the directory")
+			err = cmp.Or[error](v.checkLocalData(vol), model.Errorf(model.CodeConflict, "volume %s has no files yet", vol.Name).Because("its first instance makes the directory"))
 		}
 		if err != nil {
 			return nil, nil, err
@@ -375,7 +378,9 @@ func (t *volumeTree) attr(by client.Caller, name string) (proto.Attr, error) {
 func (t *volumeTree) Lstat(name string) (info fs.FileInfo, err error) {
 	err = t.try("stat", name, func(by client.Caller) error {
 		a, err := t.attr(by, name)
-		info = infoOf(name, a)
+		if err == nil {
+			info = infoOf(name, a)
+		}
 		return err
 	})
 	return info, err

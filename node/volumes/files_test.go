@@ -299,6 +299,23 @@ func TestCopyIntoAFullVolume(t *testing.T) {
 	if err := errors.Join(unpack(0), unpack(3_000_001)); err != nil {
 		t.Error("as the error advises:", err)
 	}
+	var dirs []*tar.Header
+	for i := range 1100 { // more than its limit of files
+		dirs = append(dirs, &tar.Header{Name: fmt.Sprint(i), Typeflag: tar.TypeDir})
+	}
+	if _, err := filesOf(t, v, "small")(shell.ActionUnpack, "/", archiveOf(t, dirs...)); !strings.Contains(fmt.Sprint(err), "volumes resize small") {
+		t.Error("directories:", err)
+	}
+}
+
+func TestLostLocalVolumeIsNotCalledNew(t *testing.T) {
+	v := volumesForFiles(t)
+	if err := os.Remove(v.local("local")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := filesOf(t, v, "local")(shell.ActionList, "/", nil); !strings.Contains(fmt.Sprint(err), "is gone") {
+		t.Error(err)
+	}
 }
 
 // then is an empty input, or an output, at whose use something happens.

@@ -62,13 +62,8 @@ func (v *Service) makeLocal(ctx context.Context, vol *model.Volume) (string, err
 		return "", model.Errorf(model.CodeConflict, "volume %s is on the disk of another node", vol.Name)
 	}
 	id, dir := vol.Identity(), v.localRoot(vol)
-	data := dir
-	if sized(vol) {
-		data = v.fileSystem(id).File
-	}
-	if _, err := os.Stat(data); os.IsNotExist(err) && v.had(id) {
-		return "", model.Errorf(model.CodeUnavailable, "the data of volume %s is gone", vol.Name).Because("%s is missing on %s", data, v.Node.Name).
-			Try("mount its disk or put it back; to begin with an empty volume, there: rm %s", v.mark(id))
+	if err := v.checkLocalData(vol); err != nil {
+		return "", err
 	}
 	if err := os.MkdirAll(v.Node.Dir("local"), 0o700); err != nil {
 		return "", err
@@ -83,6 +78,19 @@ func (v *Service) makeLocal(ctx context.Context, vol *model.Volume) (string, err
 	}
 	v.remember(id)
 	return dir, nil
+}
+
+// checkLocalData returns an error if a local volume has had data on this node, and that is missing.
+func (v *Service) checkLocalData(vol *model.Volume) error {
+	id, data := vol.Identity(), v.localRoot(vol)
+	if sized(vol) {
+		data = v.fileSystem(id).File
+	}
+	if _, err := os.Stat(data); os.IsNotExist(err) && v.had(id) {
+		return model.Errorf(model.CodeUnavailable, "the data of volume %s is gone", vol.Name).Because("%s is missing on %s", data, v.Node.Name).
+			Try("mount its disk or put it back; to begin with an empty volume, there: rm %s", v.mark(id))
+	}
+	return nil
 }
 
 // makeRoot creates the directory of a local volume if it is missing. It has no permissions until it has its owner, so the next

@@ -368,7 +368,7 @@ func others(nodes []string, without string) []string {
 func (v *Service) lead(vol *model.Volume) error {
 	id := vol.Identity()
 	if !slices.Contains(v.server.Volumes(), id) {
-		if vol.Term > 0 || len(others(vol.InSync, v.Node.ID)) > 0 || v.had(id) {
+		if vol.Term > 0 || len(others(vol.InSync, v.Node.ID)) > 0 || v.had(id) || v.restored(id) {
 			return v.gone(vol)
 		}
 		if err := v.server.CreateVolume(id, server.VolumeOptions{Mode: cmp.Or(vol.Mode, 0o777), UID: vol.UID, GID: vol.GID}); err != nil {

@@ -493,6 +493,10 @@ func TestClonedVolume(t *testing.T) {
 		t.Errorf("left behind: %v, before %v", now, had)
 	}
 	c.Observe("db.1", model.TaskKilled, nil)
+	if err := v.Replace(t.Context(), "b", "a"); err == nil {
+		t.Error("replaced a volume between two tasks")
+	}
+	c.Must(&command.DeleteApp{App: "/test/db", At: commandtest.Start})
 	v.Proposer = unanswered{c}
 	if err := v.Clone(t.Context(), "b", "c", ""); err == nil {
 		t.Error("no error without an answer")

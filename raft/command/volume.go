@@ -256,16 +256,44 @@ func Leaving(s *state.Snapshot, t *model.Task) bool {
 // Mounting returns the live tasks that mount a volume. Tasks that wait for the node of a local volume do not count
 // if it was removed or is drained: they get an empty volume, while the other instances of their app keep running.
 func Mounting(s *state.Snapshot, volume string) (out []*model.Task) {
-	givenUp := false
-	if n, local := nodeOfLocal(s, volume); local && ClusterLevel(s) >= levelLostLocal {
-		givenUp = n == nil || n.Status == model.NodeLeft || n.Drain && n.Status == model.NodeReady && ClusterLevel(s) >= levelDrainedLocal
-	}
+	waitersCount := !givenUp(s, volume)
 	for t := range state.Tasks.All(s) {
-		if t.Live() && (!givenUp || t.Node != "") && slices.ContainsFunc(Claims(s, t), func(c model.Claim) bool { return c.Volume == volume }) {
+		if t.Live() && (waitersCount || t.Node != "") && mounts(s, t, volume) {
 			out = append(out, t)
 		}
 	}
 	return out
+}
+
+// givenUp reports whether a volume is local, and its node was removed or is drained.
+func givenUp(s *state.Snapshot, volume string) bool {
+	n, local := nodeOfLocal(s, volume)
+	return local && ClusterLevel(s) >= levelLostLocal &&
+		(n == nil || n.Status == model.NodeLeft || n.Drain && n.Status == model.NodeReady && ClusterLevel(s) >= levelDrainedLocal)
+}
+
+func mounts(s *state.Snapshot, t *model.Task, volume string) bool {
+	return slices.ContainsFunc(Claims(s, t), func(c model.Claim) bool { return c.Volume == volume })
+}
+
+// CheckUnused is CheckUnmounted, and also returns an error between two tasks of an instance that mounts the volume, as
+// during a deployment or after a crash. Entries of the log must not use it: older masters would decide differently.
+func CheckUnused(s *state.Snapshot, volume string) *model.Error {
+	if err := CheckUnmounted(s, volume); err != nil || givenUp(s, volume) {
+		return err
+	}
+	for a := range state.Apps.All(s) {
+		if r := state.Releases.Get(s, model.ReleaseKey(a.ID, a.Release)); r == nil || r.Spec.Once {
+			continue
+		}
+		for i := range a.Instances {
+			if mounts(s, &model.Task{App: a.ID, Release: a.Release, Instance: i}, volume) {
+				return model.Errorf(model.CodeConflict, "volume %s is in use", volume).Because("the next instance of %s mounts it", a.ID).
+					Try("stop the app first; to keep its releases: appliance scale %s 0", a.ID)
+			}
+		}
+	}
+	return nil
 }
 
 func (c *DeleteVolume) apply(tx *state.Tx, index uint64) (any, *model.Error) {
