@@ -114,6 +114,18 @@ func visitorsPorts(c config.Config) error {
 	return nil
 }
 
+// noAddress is for init and join, where --address is easily taken for --advertise. Unlike onlyHere it lets the variables
+// pass: nobody expects these commands to change a node that they name.
+func noAddress(cmd *cobra.Command) error {
+	for _, flag := range []string{"address", "lab"} {
+		if cmd.Flags().Changed(flag) {
+			return model.Errorf(model.CodeInvalid, "%s does not take --%s", cmd.CommandPath(), flag).Because("it makes a node of the machine where it runs").
+				Try("run it on that machine; the address of the new node is set with --advertise")
+		}
+	}
+	return nil
+}
+
 func (a *app) initCmd() *cobra.Command {
 	c := config.Config{Run: config.DefaultRun}
 	var o trust.InitOptions
@@ -130,7 +142,7 @@ other machines. Both are shown only once.`,
 		Example: "  appliance init\n  appliance init --role master --advertise 192.168.56.11 --vip 192.168.56.100",
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := c.SetRole(role); err != nil {
+			if err := cmp.Or(noAddress(cmd), c.SetRole(role)); err != nil {
 				return err
 			}
 			if c.Role != model.RoleMaster {
@@ -217,6 +229,9 @@ func (a *app) joinCmd() *cobra.Command {
 		Example: "  appliance join 192.168.56.11 --token APPL1-agent-... --attribute env=test",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := noAddress(cmd); err != nil {
+				return err
+			}
 			if token == "" {
 				return model.Errorf(model.CodeInvalid, "a machine needs a token to join").Try("appliance init printed one; create another with: appliance token create --role agent")
 			}

@@ -72,7 +72,9 @@ volume. One of the two has the form NAME:PATH. It goes into the destination if t
 is a directory, otherwise it becomes the destination. The other one may be -, for an
 archive of tar on standard input (also with gzip) or output. DIR/. means what is in DIR;
 a directory that exists as the destination keeps its own owner and permissions. A file
-is replaced only when the new one is complete, so there must be space for both.
+is replaced only when the new one is complete, so there must be space for both. To
+complete a copy that has made its destination directory, repeat it with DIR/. as the
+source; that directory may then still belong to root.
 
 Owners (by number), permissions, modification times and hard links are kept; outside of
 a volume only root can keep owners. Each name gets a file of its own if that is empty,
