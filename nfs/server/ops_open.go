@@ -91,10 +91,9 @@ func opOpen(c *compound) proto.Status {
 	switch {
 	case file.Kind == proto.Dir:
 		return proto.ErrIsDir
-	case file.Kind == proto.Lnk:
-		return proto.ErrSymlink
 	case file.Kind != proto.Reg:
-		return proto.ErrWrongType
+		// As in RFC 7530. For pipes and devices RFC 8881 has ErrWrongType, which Linux 6.1 takes for EIO.
+		return proto.ErrSymlink
 	}
 	allowed := (a.claim == proto.ClaimPrevious || c.mayOpen(file, a.access)) && (!a.truncates() || c.mayOpen(file, proto.AccessWrite))
 	if !allowed && !created && !c.mayHaveCreated(file, a) {

@@ -382,6 +382,16 @@ func TestWhoMaySetAttributes(t *testing.T) {
 	}
 }
 
+// Only then does Linux look the name up, and open the pipe by itself.
+func TestOpenOfAPipeIsAnsweredLikeThatOfALink(t *testing.T) {
+	w := wireForAll(t)
+	_, _, err := w.x.vol.Create(store.Root, "f", store.Record{Kind: proto.Fifo})
+	must(t, err)
+	if st, _ := w.call(2, open("f", proto.AccessBoth)); st != proto.ErrSymlink {
+		t.Error(st)
+	}
+}
+
 // Linux does not check the permission to read a file that it believes to have created.
 func TestOpenOfAnExistingFileReportsNoChange(t *testing.T) {
 	w := wireForAll(t)
