@@ -87,8 +87,10 @@ func (s *survey) retire(missing, room int, keep bool, spare *int, stop func(*mod
 		unhealthyToStop = missing
 	}
 	for _, t := range s.victims(s.outdated) {
-		why := whyReplaced
-		if t.Release == s.App.Release {
+		why := whyScaled
+		if t.Release != s.App.Release {
+			why = whyReplaced
+		} else if s.onDrainingNode(t) {
 			why = whyDrained
 		}
 		switch {

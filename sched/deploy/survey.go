@@ -13,7 +13,7 @@ type survey struct {
 	spec *model.AppSpec // of the desired release
 
 	target   []*model.Task // live ones of the desired release, on nodes where they may stay
-	outdated []*model.Task // live ones of other releases, or on draining nodes
+	outdated []*model.Task // live ones of other releases, on draining nodes, or of outdateHighNumbers
 	away     []*model.Task // unreachable for so long that they are replaced; any may come back
 	live     int           // all that occupy a reachable node or will; of stopping ones those that must end first
 	serving  int           // healthy ones, of any release
@@ -76,6 +76,7 @@ func classify(in Input, spec *model.AppSpec) *survey {
 			s.ready++
 		}
 	}
+	s.outdateHighNumbers()
 	return s
 }
 

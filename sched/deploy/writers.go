@@ -69,6 +69,27 @@ func (s *survey) missingNumbers(missing int) (numbers []int, waiting int) {
 	return numbers, waiting
 }
 
+// outdateHighNumbers keeps instances with numbers beyond the desired count from standing in for a missing one. Their
+// successors would get the lower number, and so another volume.
+func (s *survey) outdateHighNumbers() {
+	if !s.Numbered || s.spec.Once || !s.perInstance() {
+		return
+	}
+	var low, high []*model.Task
+	for _, t := range s.target {
+		if t.Instance < s.App.Instances {
+			low = append(low, t)
+		} else {
+			high = append(high, t)
+		}
+	}
+	if len(low) >= s.App.Instances {
+		return // shrink stops the others
+	}
+	s.target, s.outdated = low, append(s.outdated, high...)
+	s.ready -= len(slices.DeleteFunc(high, func(t *model.Task) bool { return !s.isReady(t) }))
+}
+
 // awaitingWriter returns how many tasks were created while the node of their volume's writer was
 // unreachable, and wait because that is back.
 func (s *survey) awaitingWriter() (n int) {

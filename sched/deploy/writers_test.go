@@ -96,6 +96,28 @@ func TestInstancesKeepTheirNumbers(t *testing.T) {
 	w.scale(3)
 	w.converge(all)
 	want("scaling up", 0, 1, 2)
+
+	for _, task := range w.count().target {
+		if task.Instance == 0 {
+			w.observe(task, failed)
+		}
+	}
+	w.scale(1)
+	w.converge(all)
+	want("scaling down while the first is missing", 0)
+	for steps := range 8 {
+		w.scale(3)
+		w.converge(all)
+		w.deploy(database("data-{instance}"), 3)
+		for range steps {
+			w.settle()
+			w.place()
+			w.agents(all)
+		}
+		w.scale(1)
+		w.converge(all)
+		want("scaling down during a deployment", 0)
+	}
 }
 
 // The instances may be a database that needs a majority of them.
