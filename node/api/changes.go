@@ -126,10 +126,9 @@ func (s *Server) template(ctx context.Context, snap *state.Snapshot, id, name st
 }
 
 func templateOf(rel *model.Release) model.AppSpec {
-	if rel.Template != nil {
-		return *rel.Template
-	}
-	return rel.Spec
+	template := *cmp.Or(rel.Template, &rel.Spec)
+	template.Image = rel.Spec.Image // without the address of a node, which may be gone; see LocalName
+	return template
 }
 
 func (s *Server) release(ctx context.Context, id, env string, template model.AppSpec, instances int, kind string, base model.Release) (any, error) {
@@ -200,6 +199,9 @@ func (s *Server) promote(ctx context.Context, req *PromoteRequest) (any, error) 
 		return nil, err
 	}
 	to := model.AppID(req.To, name)
+	if err := checkOwnVolumes(snap, rel, req.To, to); err != nil {
+		return nil, err
+	}
 	instances := a.Instances
 	if old := state.Apps.Get(snap, to); old != nil {
 		instances = old.Instances
@@ -209,6 +211,29 @@ func (s *Server) promote(ctx context.Context, req *PromoteRequest) (any, error) 
 	}
 	return s.release(ctx, to, req.To, templateOf(rel), instances, "promote",
 		model.Release{Digest: rel.Digest, From: model.ReleaseKey(from, rel.Version), RolloutAt: req.RolloutAt})
+}
+
+// checkOwnVolumes refuses a promotion after which the app with an id would begin to write to a volume of the promoted release.
+// For specs that say which volumes are shared the log decides. Those of Marathon's API do not, and have lost their {env}.
+func checkOwnVolumes(snap *state.Snapshot, rel *model.Release, env, id string) error {
+	if rel.Spec.DeclaresShared() {
+		return nil
+	}
+	var present []model.VolumeMount
+	if a := state.Apps.Get(snap, id); a != nil {
+		if r := state.Releases.Get(snap, model.ReleaseKey(id, a.Release)); r != nil {
+			present = r.Spec.Volumes
+		}
+	}
+	for _, m := range templateOf(rel).InEnv(env).Volumes {
+		same := func(o model.VolumeMount) bool { return o.Name == m.Name }
+		if m.Name != "" && !m.ReadOnly && slices.ContainsFunc(rel.Spec.Volumes, same) && !slices.ContainsFunc(present, same) {
+			return model.Errorf(model.CodeConflict, "%s would write to volume %s of %s", id, m.Name, rel.App).
+				Because("its name has no {env} in release %d; a change through Marathon's API fills that in", rel.Version).
+				Try("deploy the app's file again, with {env} in the volume's name, and promote that")
+		}
+	}
+	return nil
 }
 
 // receiptFor enforces RequireReceipt of the target environment: the release

@@ -47,6 +47,9 @@ func idleSpec(spec model.AppSpec, instances int) (out model.AppSpec, readOnly []
 	for i, m := range out.Volumes {
 		if instances > 0 && spec.OneWriter(m, instances) {
 			out.Volumes[i].ReadOnly = true
+			if !m.Local {
+				out.Volumes[i].Size = 0 // only a writer may have one
+			}
 			readOnly = append(readOnly, m.Name)
 		}
 	}
