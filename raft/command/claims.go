@@ -3,6 +3,7 @@ package command
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"appliance/raft/model"
 	"appliance/raft/state"
@@ -143,6 +144,27 @@ func loseNeighbours(tx *state.Tx, index uint64, old *model.Task, volume string, 
 		returned := !old.Live() && t.UnreachableAt.After(old.Status.At) // then the node has stopped the writer
 		if t.Unreachable() && !returned && slices.ContainsFunc(Claims(&tx.Snapshot, t), func(c model.Claim) bool { return c.Volume == volume }) {
 			loseTask(tx, index, t, "task "+next.ID+" writes to its volume now", next.PlacedAt)
+		}
+	}
+}
+
+// levelFenceStopped is the protocol level from which loseSharers does something.
+const levelFenceStopped = 16
+
+// loseSharers is loseNeighbours at the time when a volume's only writer is lost on a node that is down. That is
+// needed if its app is deleted or renamed: the next writer then finds no former one.
+func loseSharers(tx *state.Tx, index uint64, writer *model.Task, at time.Time) {
+	if n := state.Nodes.Get(&tx.Snapshot, writer.Node); n == nil || n.Status != model.NodeDown || ClusterLevel(&tx.Snapshot) < levelFenceStopped {
+		return
+	}
+	for _, c := range Claims(&tx.Snapshot, writer) {
+		if !c.OneWriter || c.Local {
+			continue
+		}
+		for _, t := range collect(state.Tasks.By(&tx.Snapshot, "node", writer.Node)) {
+			if mounts(&tx.Snapshot, t, c.Volume) {
+				loseTask(tx, index, t, "task "+writer.ID+" on its node must not write to its volume any more", at)
+			}
 		}
 	}
 }

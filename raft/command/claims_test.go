@@ -252,20 +252,43 @@ func TestAJobWritesBesideTheOneWriter(t *testing.T) {
 // Volumes admit nodes, not tasks. So a reader must not keep the node of a former writer admitted.
 func TestFormerWriterIsLostWithItsNeighbours(t *testing.T) {
 	for _, level := range []int{levelFenceNode - 1, levelFenceNode} {
-		s := newCluster(t, level)
-		for app, m := range map[string]model.VolumeMount{"db": {Name: "v"}, "reader": {Name: "v", ReadOnly: true}, "other": {Name: "w"}} {
-			if err := s.deploy("/test/"+app, 1, true, m); err != nil {
-				t.Fatal(err)
-			}
-			s.must(&CreateTasks{Tasks: []model.Task{{ID: app, App: "/test/" + app, Release: 1, Env: "test"}}})
-			s.must(&Place{Placements: []model.Placement{{Task: app, Node: "n1"}}})
-		}
+		s := withNeighbours(t, level)
 		s.must(&SetNodeStatus{Node: "n1", Status: model.NodeDown, At: noon})
 		s.must(&CreateTasks{Tasks: []model.Task{{ID: "next", App: "/test/db", Release: 1, Env: "test"}}})
 		s.must(&Place{Placements: []model.Placement{{Task: "next", Node: "n2"}}})
 		for task, live := range map[string]bool{"db": false, "reader": level < levelFenceNode, "other": true, "next": true} {
 			if got := state.Tasks.Get(s.store.Snapshot(), task); got.Live() != live {
 				t.Errorf("at level %d, %s is %s", level, task, got.Status.State)
+			}
+		}
+	}
+}
+
+// withNeighbours returns a cluster whose node n1 has the writer of a volume, a reader of it, and another app.
+func withNeighbours(t *testing.T, level int) cluster {
+	s := newCluster(t, level)
+	for app, m := range map[string]model.VolumeMount{"db": {Name: "v"}, "reader": {Name: "v", ReadOnly: true}, "other": {Name: "w"}} {
+		if err := s.deploy("/test/"+app, 1, true, m); err != nil {
+			t.Fatal(err)
+		}
+		s.must(&CreateTasks{Tasks: []model.Task{{ID: app, App: "/test/" + app, Release: 1, Env: "test"}}})
+		s.must(&Place{Placements: []model.Placement{{Task: app, Node: "n1"}}})
+	}
+	return s
+}
+
+// The next writer is of a new app, and knows nothing of this one.
+func TestWriterOfADeletedAppIsLostWithItsNeighbours(t *testing.T) {
+	down, stop := &SetNodeStatus{Node: "n1", Status: model.NodeDown, At: noon}, &DeleteApp{App: "/test/db", At: noon}
+	for _, level := range []int{levelFenceStopped - 1, levelFenceStopped} {
+		for _, order := range [][]Command{{down, stop}, {stop, down}} {
+			s := withNeighbours(t, level)
+			s.must(order[0])
+			s.must(order[1])
+			for task, live := range map[string]bool{"db": false, "reader": level < levelFenceStopped, "other": true} {
+				if got := state.Tasks.Get(s.store.Snapshot(), task); got.Live() != live {
+					t.Errorf("at level %d, with %T first, %s is %s", level, order[0], task, got.Status.State)
+				}
 			}
 		}
 	}

@@ -14,7 +14,7 @@ import (
 func (k kind) level() int {
 	switch {
 	case k == 9000: // for tests, see speaks_next.go
-		return 16
+		return 17
 	case k >= 180 && k <= 199:
 		return 6
 	case k == 131, k >= 140 && k <= 179:

@@ -267,6 +267,9 @@ func loseTasks(tx *state.Tx, index uint64, n *model.Node, why string, at time.Ti
 // loseTask declares a live task lost. That is final: later reports of the agent
 // are ignored.
 func loseTask(tx *state.Tx, index uint64, t *model.Task, why string, at time.Time) {
+	if now := state.Tasks.Get(&tx.Snapshot, t.ID); !now.Live() { // as one that loseSharers has found before
+		return
+	}
 	node := t.Node
 	if n := state.Nodes.Get(&tx.Snapshot, t.Node); n != nil {
 		node = n.Name
@@ -276,6 +279,7 @@ func loseTask(tx *state.Tx, index uint64, t *model.Task, why string, at time.Tim
 	lost.Status.Seq++
 	state.Tasks.Put(tx, index, &lost)
 	record(tx, index, at, "task", t.ID, "is lost: "+why, map[string]string{"app": t.App, "node": node})
+	loseSharers(tx, index, t, at)
 }
 
 // SetNodeDrain keeps new tasks off a node, or allows them again.

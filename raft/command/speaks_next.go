@@ -8,7 +8,7 @@ import (
 )
 
 // Speaks is that of the next version, to which tests upgrade.
-const Speaks = 16
+const Speaks = 17
 
 var future = []Command{(*PutFuture)(nil)}
 
