@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -209,6 +210,8 @@ settings, secrets, images and volumes are as they were; the cluster keeps its ow
 identity, CA, nodes and virtual address. Then let the other machines join, and make new
 API tokens: the restored ones name the old CA, so clients refuse HTTPS with them. If apps
 have local volumes, let the machines join first: these stay where their apps first start.
+Apps that write to an NFS server are restored without instances: the other cluster may
+still run.
 
 With --volume the cluster can be in use, and nothing in it is changed: it gets a snapshot
 of that volume with the time of the backup in its name. Copy files from it with appliance
@@ -254,13 +257,17 @@ the files that lack a part. To read such a part is an error until it is written 
 				p.Line("these local volumes were on more machines than run apps here, so some will share a disk: %s", strings.Join(out.Spread, ", "))
 				p.Line("to spread them when the others have joined: scale their apps to 0, delete these volumes and their data with appliance volumes rm, and scale up again")
 			}
-			if len(out.Empty) > 0 && len(out.Ran) > 0 {
-				p.Line("these apps had run once; if one has prepared such a volume, restart it: %s", strings.Join(out.Ran, ", "))
+			printOutside(p, &out)
+			if len(out.Empty)+len(out.Directories) > 0 && len(out.Ran) > 0 {
+				p.Line("these apps had run once; if one has prepared such a volume or directory, restart it: %s", strings.Join(out.Ran, ", "))
 			}
 			for _, app := range out.Frozen {
 				p.Line("%s gets what its backup.before has written; if that freezes it, run its backup.after yourself, with appliance exec", app)
 			}
 			printNotRestored(p, out.VIP, out.Tokens)
+			for _, issuer := range out.Issuers {
+				p.Line("this cluster orders certificates from %s, and the other one did not; to end that: appliance cert issuer rm %[1]s", issuer)
+			}
 			if out.Unscheduled {
 				p.Line("this cluster makes no backups until you schedule them again: appliance backup schedule REPOSITORY")
 			}
@@ -268,6 +275,19 @@ the files that lack a part. To read such a part is an error until it is written 
 		})
 	}
 	return cmd
+}
+
+// printOutside names the restored apps that need more than the cluster.
+func printOutside(p *ui.Printer, out *backup.Restored) {
+	for _, app := range slices.Sorted(maps.Keys(out.Paused)) {
+		p.Line("%s writes to an NFS server, and was not started; when the other cluster does not run it any more: appliance scale %[1]s %d", app, out.Paused[app])
+	}
+	for _, app := range slices.Sorted(maps.Keys(out.Directories)) {
+		p.Line("%s needs what it had on its machine, which no backup has: %s", app, strings.Join(out.Directories[app], ", "))
+	}
+	for _, app := range slices.Sorted(maps.Keys(out.Pinned)) {
+		p.Line("%s waits for a node called %s: let one join, or deploy the app again", app, out.Pinned[app])
+	}
 }
 
 // printFlaws says what is damaged after a restore of b, or of one of its volumes unless whole.

@@ -187,7 +187,8 @@ func (a *app) snapshotRestoreCmd() *cobra.Command {
 		Long: `Replace the state of the whole cluster with a snapshot of it, on all nodes or none.
 All changes since the snapshot are lost: tasks that it does not contain are stopped,
 and missing ones are started. Nodes, join and API tokens, the locations of volumes,
-events and the audit log are kept.
+events and the audit log are kept. Scale databases to 0 first if another app reads their
+volume on the same machine: while one stops, its successor could write, too.
 
 If all masters of a cluster are lost, create a new cluster (appliance init) and
 restore the newest snapshot there with --accept-risk=other-cluster, before you

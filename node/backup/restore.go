@@ -35,6 +35,14 @@ type Restored struct {
 	Frozen  []string `json:"frozen,omitempty"` // apps whose command after the copy had not run when their volumes were copied
 	VIP     string   `json:"vip,omitempty"`    // that the other cluster had, and this one does not have
 	Tokens  int      `json:"tokens,omitempty"` // for the API; they name the CA of the other cluster
+	// Paused has the number of instances of apps that write to an NFS server. They are restored with none.
+	Paused map[string]int `json:"paused,omitempty"`
+	// Directories has those that apps mount from their machines, by app. No backup has them.
+	Directories map[string][]string `json:"directories,omitempty"`
+	// Pinned has the apps that run only on a node that this cluster does not have, and its name.
+	Pinned map[string]string `json:"pinned,omitempty"`
+	// Issuers are those of this cluster, if the other one had none.
+	Issuers []string `json:"issuers,omitempty"`
 	// Unscheduled says that the other cluster made backups at fixed times, and this one does not.
 	Unscheduled bool `json:"unscheduled,omitempty"`
 }
@@ -237,7 +245,8 @@ func (r *reader) cluster(ctx context.Context, out *Restored) error {
 		for id, key := range keys {
 			err = errors.Join(err, r.Keys.AddSealKey(id, key))
 		}
-		if err == nil {
+		out.Paused = writersOfNFS(then)
+		if err = errors.Join(err, pause(store, out.Paused)); err == nil {
 			unsure, err = r.commit(ctx, head, store, volumes, withoutData(then, out), allKeys)
 		}
 	}
@@ -256,7 +265,8 @@ func (r *reader) cluster(ctx context.Context, out *Restored) error {
 	}
 	out.Apps, out.Tokens, out.VIP = state.Apps.Count(then), state.APITokens.Count(then), command.OtherVIP(r.Store.Snapshot(), then)
 	out.Frozen, out.Unscheduled = frozenIn(then, out.Volumes), hasSchedule(then) && !hasSchedule(r.Store.Snapshot())
-	out.Spread = spread(then, r.Store.Snapshot())
+	out.Spread, out.Issuers = spread(then, r.Store.Snapshot()), newIssuers(then, r.Store.Snapshot())
+	out.Directories, out.Pinned = leftOnMachines(then, r.Store.Snapshot())
 	if err = r.reseal(ctx); !allKeys && errors.Is(err, fs.ErrNotExist) { // the result names the key
 		err = nil
 	}
@@ -269,30 +279,6 @@ func (r *reader) cluster(ctx context.Context, out *Restored) error {
 		return model.Errorf(model.CodeUnavailable, "the cluster was restored, but not completely").Because("%v", err).Try("see what is missing: appliance doctor")
 	}
 	return nil
-}
-
-// spread returns the local volumes of a backup if they were on more machines than run apps now.
-func spread(then, now *state.Snapshot) (volumes []string) {
-	machines := map[string]bool{}
-	for v := range state.Volumes.All(then) {
-		if v.Local {
-			volumes, machines[v.Primary] = append(volumes, v.Name), true
-		}
-	}
-	have := 0
-	for n := range state.Nodes.All(now) {
-		if n.RunsApps() && n.Status == model.NodeReady {
-			have++
-		}
-	}
-	if len(machines) <= max(have, 1) {
-		return nil
-	}
-	return volumes
-}
-
-func hasSchedule(s *state.Snapshot) bool {
-	return slices.ContainsFunc(slices.Collect(state.Clusters.All(s)), func(c *model.Cluster) bool { return c.BackupEvery > 0 })
 }
 
 // resealTime limits reseal.

@@ -523,3 +523,21 @@ func TestRestoreNamesLocalVolumesThatWillShareADisk(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoreOfAppsWithDataOutsideOfVolumes(t *testing.T) {
+	at, lost, next := Place{Repository: t.TempDir(), Password: "correct horse"}, newMaster(t, "lost"), newMaster(t, "next")
+	lost.Deploy(model.AppSpec{ID: "/test/db", Instances: 2, Volumes: []model.VolumeMount{{NFS: "files:/db", Path: "/data"}}})
+	lost.Deploy(model.AppSpec{ID: "/test/web", Instances: 1, Constraints: []model.Constraint{model.Pin("old")}, Volumes: []model.VolumeMount{
+		{NFS: "files:/photos", Path: "/a", ReadOnly: true}, {HostPath: "/srv/pages", Path: "/b", ReadOnly: true}, {HostPath: "/etc/localtime", Path: "/c"}}})
+	lost.create(t, at, 0)
+	next.Must(&command.PutIssuer{Issuer: model.LetsEncrypt()})
+	out, err := next.Restore(t.Context(), at, Selection{}, quiet)
+	if got := fmt.Sprint(out.Paused, out.Directories, out.Pinned, out.Issuers); err != nil || got != "map[/test/db:2] map[/test/web:[/srv/pages]] map[/test/web:old] [letsencrypt]" {
+		t.Fatal(got, err)
+	}
+	for app, want := range map[string]int{"/test/db": 0, "/test/web": 1} {
+		if got := state.Apps.Get(next.Store.Snapshot(), app).Instances; got != want {
+			t.Errorf("%s has %d instances", app, got)
+		}
+	}
+}
