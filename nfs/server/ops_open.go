@@ -92,7 +92,7 @@ func opOpen(c *compound) proto.Status {
 	case file.Kind == proto.Dir:
 		return proto.ErrIsDir
 	case file.Kind != proto.Reg:
-		// As in RFC 7530. For pipes and devices RFC 8881 has ErrWrongType, which Linux 6.1 takes for EIO.
+		// As in RFC 7530. For pipes and devices RFC 8881 has ErrWrongType, which Linux takes for EIO (findings/nfs-pipe-open-fails.sh).
 		return proto.ErrSymlink
 	}
 	allowed := (a.claim == proto.ClaimPrevious || c.mayOpen(file, a.access)) && (!a.truncates() || c.mayOpen(file, proto.AccessWrite))
