@@ -267,8 +267,8 @@ func loseTasks(tx *state.Tx, index uint64, n *model.Node, why string, at time.Ti
 // loseTask declares a live task lost. That is final: later reports of the agent
 // are ignored.
 func loseTask(tx *state.Tx, index uint64, t *model.Task, why string, at time.Time) {
-	if now := state.Tasks.Get(&tx.Snapshot, t.ID); !now.Live() { // as one that loseSharers has found before
-		return
+	if !state.Tasks.Get(&tx.Snapshot, t.ID).Live() && ClusterLevel(&tx.Snapshot) >= levelFenceStopped {
+		return // loseSharers has found it before
 	}
 	node := t.Node
 	if n := state.Nodes.Get(&tx.Snapshot, t.Node); n != nil {
