@@ -70,9 +70,9 @@ func (s *survey) missingNumbers(missing int) (numbers []int, waiting int) {
 }
 
 // outdateHighNumbers keeps instances with numbers beyond the desired count from standing in for a missing one. Their
-// successors would get the lower number, and so another volume.
+// successors would get the lower number, and so another volume. Only a deployment changes the count.
 func (s *survey) outdateHighNumbers() {
-	if !s.Numbered || s.spec.Once || !s.perInstance() {
+	if !s.running() || !s.Numbered || s.spec.Once || !s.perInstance() {
 		return
 	}
 	var low, high []*model.Task
