@@ -226,11 +226,12 @@ func checkOwnVolumes(snap *state.Snapshot, rel *model.Release, env, id string) e
 		}
 	}
 	for _, m := range templateOf(rel).InEnv(env).Volumes {
-		same := func(o model.VolumeMount) bool { return o.Name == m.Name }
-		if m.Name != "" && !m.ReadOnly && slices.ContainsFunc(rel.Spec.Volumes, same) && !slices.ContainsFunc(present, same) {
-			return model.Errorf(model.CodeConflict, "%s would write to volume %s of %s", id, m.Name, rel.App).
+		place := cmp.Or(m.Name, m.Outside())
+		same := func(o model.VolumeMount) bool { return cmp.Or(o.Name, o.Outside()) == place }
+		if place != "" && !m.ReadOnly && slices.ContainsFunc(rel.Spec.Volumes, same) && !slices.ContainsFunc(present, same) {
+			return model.Errorf(model.CodeConflict, "%s would write to %s, as %s does", id, place, rel.App).
 				Because("its name has no {env} in release %d; a change through Marathon's API fills that in", rel.Version).
-				Try("deploy the app's file again, with {env} in the volume's name, and promote that")
+				Try("deploy the app's file again, with {env} in that name, and promote that; if both are meant to have these files, create %s with them first", id)
 		}
 	}
 	return nil

@@ -43,21 +43,23 @@ func TestRestartNeedsNoNodeThatHadTheImage(t *testing.T) {
 }
 
 func TestPromotionAfterAChangeByMarathonKeepsItsOwnVolume(t *testing.T) {
-	h := newFixture(t)
-	raiseLevel(h)
-	h.deployed(t, "test", `{"image": "web", "volumes": [{"name": "db-{env}", "path": "/data"}]}`)
-	promote := func() int {
-		return h.call(t, "POST", "/promote", `{"app": "web", "from": "test", "to": "production"}`, nil).StatusCode
-	}
-	if status := promote(); status != http.StatusOK {
-		t.Fatal(status)
-	}
-	changed := h.spec("/test/web")
-	changed.Marathon = []byte("{}")
-	h.Must(&command.CreateRelease{Release: model.Release{App: changed.ID, Spec: changed, Digest: digest}, Instances: 1, Deployment: model.Deployment{ID: "changed"}})
-	h.succeed(changed.ID)
-	if status, volume := promote(), h.spec("/production/web").Volumes[0].Name; status != http.StatusConflict || volume != "db-production" {
-		t.Error(status, volume)
+	for _, source := range []string{`"name": "db-{env}"`, `"nfs": "files:/db-{env}"`, `"hostPath": "/srv/db-{env}"`} {
+		h := newFixture(t)
+		raiseLevel(h)
+		h.deployed(t, "test", `{"image": "web", "volumes": [{`+source+`, "path": "/data"}]}`)
+		promote := func() int {
+			return h.call(t, "POST", "/promote", `{"app": "web", "from": "test", "to": "production"}`, nil).StatusCode
+		}
+		if status := promote(); status != http.StatusOK {
+			t.Fatal(source, status)
+		}
+		own, changed := h.spec("/production/web").Volumes[0], h.spec("/test/web")
+		changed.Marathon = []byte("{}")
+		h.Must(&command.CreateRelease{Release: model.Release{App: changed.ID, Spec: changed, Digest: digest}, Instances: 1, Deployment: model.Deployment{ID: "changed"}})
+		h.succeed(changed.ID)
+		if status, now := promote(), h.spec("/production/web").Volumes[0]; status != http.StatusConflict || now != own {
+			t.Errorf("%d, %+v", status, now)
+		}
 	}
 }
 
