@@ -286,7 +286,7 @@ func printOutside(p *ui.Printer, out *backup.Restored) {
 		p.Line("%s needs what it had on its machine, which no backup has: %s", app, strings.Join(out.Directories[app], ", "))
 	}
 	for _, app := range slices.Sorted(maps.Keys(out.Pinned)) {
-		p.Line("%s waits for a node called %s: let one join, or deploy the app again", app, out.Pinned[app])
+		p.Line("%s waits for a node called %s: let one join, or deploy the app again on a machine that has its files", app, out.Pinned[app])
 	}
 }
 

@@ -188,19 +188,19 @@ func (c *converter) dropped(s *types.ServiceConfig, before, after *model.AppSpec
 }
 
 // protectOutside does for data outside of the cluster's volumes what the extension has undone or left out without saying
-// so: the service stays on the machine with its directories, and a single instance ends before the next one starts.
+// so: the service stays on the machine to which it writes, and a single instance ends before the next one starts.
 // Nothing else keeps a second server away from such data.
 func protectOutside(s *types.ServiceConfig, before, after *model.AppSpec) {
 	ext, _ := s.Extensions[Extension].(map[string]any)
 	upgrade, _ := ext["upgrade"].(map[string]any)
-	ordered := upgrade["minHealth"] != nil || upgrade["maxOver"] != nil || updateConfig(s).Order == "start-first"
-	for _, m := range after.Volumes {
-		if m.Outside() != "" && after.Instances <= 1 && !ordered {
-			after.Upgrade.MinHealth, after.Upgrade.MaxOver = 0, 0
-		}
-		if m.HostPath != "" && !m.OfSystem() && after.PinnedTo() == "" && before.PinnedTo() != "" {
-			after.Constraints = append(after.Constraints, model.Pin(before.PinnedTo()))
-		}
+	overlaps := upgrade["minHealth"] != nil && after.Upgrade.MinHealth > 0 || upgrade["maxOver"] != nil && after.Upgrade.MaxOver > 0 ||
+		updateConfig(s).Order == "start-first"
+	if after.Instances <= 1 && !overlaps && slices.ContainsFunc(after.Volumes, func(m model.VolumeMount) bool { return m.Outside() != "" }) {
+		after.Upgrade.MinHealth, after.Upgrade.MaxOver = 0, 0
+	}
+	placed := slices.ContainsFunc(after.Constraints, func(c model.Constraint) bool { return c.Attribute == "hostname" })
+	if node := before.PinnedTo(); node != "" && !placed && after.DataDirectory() != "" {
+		after.Constraints = append(after.Constraints, model.Pin(node))
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -93,7 +94,7 @@ func New(ctx context.Context, files *compose.Loaded, to Target) (*Project, error
 	if err := p.checkNames(ctx, st.Apps); err != nil {
 		return nil, err
 	}
-	if err := p.checkMachine(ctx); err != nil {
+	if err := p.checkMachine(ctx, st.Nodes); err != nil {
 		return nil, err
 	}
 	return p, p.readVersions(ctx)
@@ -160,35 +161,39 @@ func (p *Project) checkRoutes(ctx context.Context) error {
 }
 
 // checkMachine refuses to move a service away from the machine whose directories have its data, as a deployment from
-// another machine would: it would begin with empty ones.
-func (p *Project) checkMachine(ctx context.Context) error {
+// another machine would: it would begin with empty ones. A machine that is not one of the nodes any more does not count.
+func (p *Project) checkMachine(ctx context.Context, nodes []api.NodeView) error {
 	for _, s := range p.Services {
 		app, exists := p.apps[p.AppID(&s)]
-		if !exists || s.Spec.PinnedTo() == "" || dataDirectory(&s.Spec) == "" {
+		if !exists || s.Spec.PinnedTo() == "" || s.Spec.DataDirectory() == "" {
 			continue
 		}
-		present, err := releasesOf(ctx, p.API, []api.AppView{app}, func(api.AppView) bool { return true })
+		node, dir, err := p.dataOf(ctx, app)
 		if err != nil {
 			return err
 		}
-		for _, r := range present {
-			if node, dir := r.Spec.PinnedTo(), dataDirectory(&r.Spec); node != "" && dir != "" && node != s.Spec.PinnedTo() {
-				return model.Errorf(model.CodeConflict, "%s would move to %s without its data", s.Name, s.Spec.PinnedTo()).Because("it writes to %s of %s", dir, node).
-					Try("deploy on %s; or to move it: appliance stop %s, copy the directory, and deploy again", node, app.ID)
-			}
+		if node != s.Spec.PinnedTo() && slices.ContainsFunc(nodes, func(n api.NodeView) bool { return n.Name == node && n.Status != model.NodeLeft }) {
+			return model.Errorf(model.CodeConflict, "%s would move to %s without its data", s.Name, s.Spec.PinnedTo()).Because("it writes to %s of %s", dir, node).
+				Try("deploy on %s; or to move it: appliance stop %s, copy the directory, and deploy again", node, app.ID)
 		}
 	}
 	return nil
 }
 
-// dataDirectory returns a directory of its machine to which an app writes, "" if there is none.
-func dataDirectory(spec *model.AppSpec) string {
-	for _, m := range spec.Volumes {
-		if m.HostPath != "" && m.Outside() != "" {
-			return m.HostPath
+// dataOf returns a directory to which an app writes now, and the name of its node. That is "" if it is not known, or if
+// there is no such directory.
+func (p *Project) dataOf(ctx context.Context, app api.AppView) (node, dir string, err error) {
+	present, err := releasesOf(ctx, p.API, []api.AppView{app}, func(api.AppView) bool { return true })
+	if len(present) == 0 || present[0].Spec.DataDirectory() == "" {
+		return "", "", err
+	}
+	if node = present[0].Spec.PinnedTo(); node == "" {
+		var tasks []api.TaskView
+		if err = p.API.Get(ctx, "/tasks?app="+url.QueryEscape(app.ID), &tasks); len(tasks) > 0 {
+			node = tasks[0].NodeName
 		}
 	}
-	return ""
+	return node, present[0].Spec.DataDirectory(), err
 }
 
 // checkVolumes refuses a project whose external volumes do not exist: the cluster would create empty ones.

@@ -39,8 +39,11 @@ func (c *cluster) count(request string) int {
 }
 
 func (c *cluster) Get(_ context.Context, _ string, out any) error {
-	if out, ok := out.(*[]model.Release); ok {
+	switch out := out.(type) {
+	case *[]model.Release:
 		*out = slices.Clone(c.releases)
+	case *[]api.TaskView:
+		*out = []api.TaskView{{NodeName: "srv1"}}
 	}
 	return nil
 }
@@ -185,15 +188,17 @@ func TestServiceStaysWithItsDirectory(t *testing.T) {
 		from, to model.AppSpec
 		refused  bool
 	}{
-		"another machine":  {on("srv1", data), on("srv2", data), true},
-		"the same":         {on("srv1", data), on("srv1", data), false},
-		"it has only read": {on("srv1", pages), on("srv2", data), false},
-		"it gives that up": {on("srv1", data), on("srv2", model.VolumeMount{Name: "data"}), false},
+		"another machine":     {on("srv1", data), on("srv2", data), true},
+		"it was not pinned":   {model.AppSpec{Volumes: []model.VolumeMount{data}}, on("srv2", data), true},
+		"its machine is gone": {on("old", data), on("srv2", data), false},
+		"the same":            {on("srv1", data), on("srv1", data), false},
+		"it has only read":    {on("srv1", pages), on("srv2", data), false},
+		"it gives that up":    {on("srv1", data), on("srv2", model.VolumeMount{Name: "data"}), false},
 	} {
 		p := &Project{Project: &compose.Project{Name: "shop", Services: []compose.Service{{Name: "db", App: "shop/db", Spec: tt.to}}},
 			API: &cluster{releases: []model.Release{{Version: 1, Spec: tt.from}}}, Env: "test",
 			apps: map[string]api.AppView{"/test/shop/db": {App: &model.App{ID: "/test/shop/db", Release: 1}}}}
-		if err := p.checkMachine(t.Context()); (err != nil) != tt.refused {
+		if err := p.checkMachine(t.Context(), []api.NodeView{{Node: &model.Node{Name: "srv1"}}}); (err != nil) != tt.refused {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -45,6 +45,16 @@ func (m VolumeMount) Outside() string {
 	return cmp.Or(m.HostPath, m.NFS)
 }
 
+// DataDirectory returns a directory of its machine to which the app writes, "" if there is none.
+func (s *AppSpec) DataDirectory() string {
+	for _, m := range s.Volumes {
+		if m.HostPath != "" && m.Outside() != "" {
+			return m.HostPath
+		}
+	}
+	return ""
+}
+
 // Pin returns the constraint that keeps an app on the node with a name.
 func Pin(node string) Constraint {
 	return Constraint{Attribute: "hostname", Operator: "IS", Value: node}
