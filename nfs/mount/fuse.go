@@ -393,7 +393,7 @@ func (fs *fileSystem) Rename(cancel <-chan struct{}, in *renameIn, oldName, newN
 		return fuse.Status(syscall.ESTALE)
 	}
 	st := status(fs.c.Rename(wait(cancel, &in.InHeader), from, oldName, to, newName))
-	if st == fuse.Status(syscall.EEXIST) { // NFS has one status for "not empty" and "other type"
+	if st == fuse.Status(syscall.EEXIST) { // that of older servers for "not empty" and "other type"
 		st = fuse.Status(syscall.ENOTEMPTY)
 	}
 	return st

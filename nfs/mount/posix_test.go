@@ -120,6 +120,9 @@ func renameDirs(t *testing.T, a, b string) {
 	must(t, os.Mkdir(a+"/empty", 0o755))
 	wantErr(t, unix.Rename(a+"/x", a+"/x/y/x"), syscall.EINVAL)
 	wantErr(t, unix.Rename(a+"/x", a+"/full"), syscall.ENOTEMPTY)
+	must(t, os.WriteFile(a+"/file", nil, 0o644))
+	wantErr(t, unix.Rename(b+"/x", b+"/file"), syscall.ENOTDIR) // that host has not looked up the new names
+	wantErr(t, unix.Rename(b+"/file", b+"/full"), syscall.EISDIR)
 	must(t, unix.Rename(a+"/x", a+"/empty"))
 	if fi, err := os.Stat(b + "/empty/y"); err != nil || !fi.IsDir() {
 		t.Fatal(err)
@@ -463,7 +466,7 @@ func specials(t *testing.T, a, b string) {
 	must(t, unix.Mknod(a+"/fifo", unix.S_IFIFO|0o600, 0))
 	must(t, unix.Mknod(a+"/dev", unix.S_IFCHR|0o600, int(unix.Mkdev(259, 70000))))
 	must(t, unix.Mknod(a+"/plain", unix.S_IFREG|0o600, 0))
-	fifo, err := os.OpenFile(b+"/fifo", os.O_RDWR, 0) // a name that this host has not looked up
+	fifo, err := os.OpenFile(b+"/fifo", os.O_RDWR|unix.O_NOFOLLOW, 0) // a name that this host has not looked up
 	must(t, err)
 	must(t, fifo.Close())
 	var st unix.Stat_t

@@ -163,7 +163,8 @@ func opAccess(c *compound) proto.Status {
 			ok |= bits
 		}
 	}
-	grant(proto.MayRead|proto.MayReadXattr|proto.MayListXattr, 4)
+	grant(proto.MayListXattr, 0)
+	grant(proto.MayRead|proto.MayReadXattr, 4)
 	grant(proto.MayWriteXattr, 2)
 	if a.Kind == proto.Dir {
 		grant(proto.MayLookup, 1)

@@ -91,9 +91,12 @@ func opOpen(c *compound) proto.Status {
 	switch {
 	case file.Kind == proto.Dir:
 		return proto.ErrIsDir
-	case file.Kind != proto.Reg:
-		// As in RFC 7530. For pipes and devices RFC 8881 has ErrWrongType, which Linux takes for EIO (findings/nfs-pipe-open-fails.sh).
+	case file.Kind == proto.Lnk:
 		return proto.ErrSymlink
+	case file.Kind != proto.Reg:
+		// Linux takes the ErrWrongType of RFC 8881 for EIO (findings/nfs-pipe-open-fails.sh), and with O_NOFOLLOW the
+		// ErrSymlink of RFC 7530 for ELOOP. After this one it opens a pipe by itself.
+		return proto.ErrNotDir
 	}
 	allowed := (a.claim == proto.ClaimPrevious || c.mayOpen(file, a.access)) && (!a.truncates() || c.mayOpen(file, proto.AccessWrite))
 	if !allowed && !created && !c.mayHaveCreated(file, a) {

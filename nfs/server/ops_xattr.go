@@ -20,13 +20,13 @@ func (c *compound) xattrName() (string, proto.Status) {
 	return name, proto.OK
 }
 
-// xattrs returns the extended attributes of the current file if the caller may read it.
-func (c *compound) xattrs() ([]store.Xattr, proto.Status) {
+// xattrs returns the extended attributes of the current file if the caller has some permissions for it.
+func (c *compound) xattrs(needs uint32) ([]store.Xattr, proto.Status) {
 	a, st := c.attr()
 	switch {
 	case st != proto.OK:
 		return nil, st
-	case !c.may(a, 4):
+	case !c.may(a, needs):
 		return nil, proto.ErrAccess
 	}
 	all, err := c.x.vol.Xattrs(c.cur)
@@ -38,7 +38,7 @@ func opGetxattr(c *compound) proto.Status {
 	if st != proto.OK {
 		return st
 	}
-	all, st := c.xattrs()
+	all, st := c.xattrs(4)
 	if st != proto.OK {
 		return st
 	}
@@ -56,7 +56,7 @@ func opListxattrs(c *compound) proto.Status {
 	if c.d.Err() != nil {
 		return proto.ErrBadXDR
 	}
-	all, st := c.xattrs()
+	all, st := c.xattrs(0) // as on a disk; ls -l asks for those of all files
 	switch {
 	case st != proto.OK:
 		return st

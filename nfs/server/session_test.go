@@ -383,11 +383,11 @@ func TestWhoMaySetAttributes(t *testing.T) {
 }
 
 // Only then does Linux look the name up, and open the pipe by itself.
-func TestOpenOfAPipeIsAnsweredLikeThatOfALink(t *testing.T) {
+func TestOpenOfAPipe(t *testing.T) {
 	w := wireForAll(t)
 	_, _, err := w.x.vol.Create(store.Root, "f", store.Record{Kind: proto.Fifo})
 	must(t, err)
-	if st, _ := w.call(2, open("f", proto.AccessBoth)); st != proto.ErrSymlink {
+	if st, _ := w.call(2, open("f", proto.AccessBoth)); st != proto.ErrNotDir {
 		t.Error(st)
 	}
 }

@@ -79,4 +79,8 @@ func TestXattrs(t *testing.T) {
 			t.Errorf("%s: got %v and %x, want %v", tt.name, st, d.Rest(), tt.want)
 		}
 	}
+	w.call(3, on(proto.OpSetattr, func(e *xdr.Encoder) { proto.Anonymous.Encode(e); mode(0o700).Encode(e) }))
+	if listed, got := w.callAs(1000, 3, list(0, 100)), w.callAs(1000, 3, name(proto.OpGetxattr, "b/c")); listed != proto.OK || got != proto.ErrAccess {
+		t.Errorf("without the permission to read: list %v, get %v", listed, got)
+	}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	maxLinks = 32000
+	maxLinks = 32000 // names of a file; a directory may have any number of others in it
 	// maxFiles limits the files of any volume, because they are kept in memory. One with a quota may have one for each
 	// bytesPerFile, which is the disk space of the smallest file with its checksums, and at least minFiles.
 	maxFiles     = 1 << 24
@@ -132,9 +132,6 @@ func (v *Tree) checkCreate(r *Record) (settled uint64, err error) {
 	}
 	if d.dir.names[r.Name] != nil {
 		return d.Settled, syscall.EEXIST
-	}
-	if d.Nlink >= maxLinks && r.Kind == proto.Dir {
-		return 0, syscall.EMLINK
 	}
 	if err := v.roomInTable(uint64(len(r.Target))); err != nil {
 		return 0, err
@@ -260,7 +257,8 @@ func (v *Tree) checkRename(r *Record) (old *inode, settled uint64, err error) {
 	return old, settled, v.mayReplace(n, old, to)
 }
 
-// mayReplace returns an error for an invalid rename of n. old is the inode to be replaced, or nil.
+// mayReplace returns an error for an invalid rename of n. old is the inode to be replaced, or nil. The errors are those of
+// rename(2), as with Linux's server: RFC 8881 has NFS4ERR_EXIST for all, and the kernel's client would pass that on.
 func (v *Tree) mayReplace(n, old, to *inode) error {
 	if n.dir != nil {
 		for d := to; ; d = v.t.inodes[d.Parent] {
@@ -273,14 +271,14 @@ func (v *Tree) mayReplace(n, old, to *inode) error {
 		}
 	}
 	switch {
-	case old == nil && n.dir != nil && n.Parent != to.Ino && to.Nlink >= maxLinks:
-		return syscall.EMLINK
 	case old == nil:
 		return nil
-	case n.dir != nil && old.dir == nil, n.dir == nil && old.dir != nil:
-		return syscall.EEXIST // NFS4ERR_EXIST, RFC 8881 section 18.26.3
+	case n.dir != nil && old.dir == nil:
+		return syscall.ENOTDIR
+	case n.dir == nil && old.dir != nil:
+		return syscall.EISDIR
 	case old.dir != nil && len(old.dir.names) > 0:
-		return syscall.EEXIST
+		return syscall.ENOTEMPTY
 	}
 	return nil
 }

@@ -569,3 +569,14 @@ func TestChangeOfLongAgoIsNoLaterOne(t *testing.T) {
 		}
 	}
 }
+
+// Object stores make one for each object.
+func TestDirectoryHasAnyNumberOfDirectories(t *testing.T) {
+	v := open(t, t.TempDir(), Options{})
+	defer crash(v)
+	for i := range maxLinks + 1 {
+		if _, _, err := v.Create(Root, fmt.Sprint(i), Record{Kind: proto.Dir}); err != nil {
+			t.Fatal(i, err)
+		}
+	}
+}

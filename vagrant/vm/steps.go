@@ -16,7 +16,7 @@ import (
 
 // differs lists the tests of nfs/mount that the kernel's client cannot pass: it caches attributes and data, does
 // not append atomically, and lists a replaced file again. In TestReleaseAfterReboot it would have to reboot.
-const differs = "TestPOSIX/(rename_directories|append_from_two_hosts|^attributes|random_access|listing_while_replacing)|TestReleaseAfterReboot|TestAcknowledgedIsDurable"
+const differs = "TestPOSIX/(append_from_two_hosts|^attributes|random_access|listing_while_replacing)|TestReleaseAfterReboot|TestAcknowledgedIsDurable"
 
 // kernelClient runs the tests of nfs/mount with the kernel's NFS client.
 func (t *test) kernelClient(ctx context.Context, g *guest) error {
