@@ -67,6 +67,8 @@ func image(f *model.ForeignTask, c *wire.ContainerInfo) string {
 	switch {
 	case c == nil:
 		return ""
+	case len(c.Volumes) > 0: // what the task writes there would be lost with its container
+		return "Volumes are not supported"
 	case c.Docker != nil:
 		f.Image = c.Docker.Image
 	case c.Mesos != nil && c.Mesos.Image != nil && c.Mesos.Image.Docker != nil:
@@ -90,8 +92,11 @@ func image(f *model.ForeignTask, c *wire.ContainerInfo) string {
 		f.Ports = append(f.Ports, model.Port{HostPort: int(p.HostPort), ContainerPort: int(p.ContainerPort), Protocol: p.Protocol})
 	}
 	for _, p := range c.Docker.Parameters {
-		if p.Key == "entrypoint" {
+		switch p.Key {
+		case "entrypoint":
 			f.Shell, f.Value = false, p.Value
+		case "volume", "mount", "volumes-from":
+			return "Docker parameter " + p.Key + " is not supported"
 		}
 	}
 	if f.Value == "" {

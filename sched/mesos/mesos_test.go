@@ -325,6 +325,9 @@ func TestBadLaunches(t *testing.T) {
 		{"port", func(i *wire.TaskInfo) {
 			i.Resources = append(i.Resources, wire.Resource{Name: "ports", Type: wire.Range, Ranges: &wire.Ranges{Range: []wire.PortRange{{Begin: 80, End: 80}}}})
 		}, "TASK_ERROR", "port 80"},
+		{"volume", func(i *wire.TaskInfo) {
+			i.Container = &wire.ContainerInfo{Type: 1, Volumes: []wire.Volume{{ContainerPath: "/data"}}}
+		}, "TASK_ERROR", "Volumes are not supported"},
 		{"id", func(i *wire.TaskInfo) { i.TaskID.Value = "a/b" }, "TASK_ERROR", "invalid ID"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -209,9 +209,15 @@ type ExecutorInfo struct {
 // ContainerInfo is mesos.ContainerInfo.
 type ContainerInfo struct {
 	Type     ContainerType `mesos:"1,type,req"`
+	Volumes  []Volume      `mesos:"2,volumes"`
 	Docker   *DockerInfo   `mesos:"3,docker"`
 	Hostname string        `mesos:"4,hostname"`
 	Mesos    *MesosImage   `mesos:"5,mesos"`
+}
+
+// Volume is as much of mesos.Volume as is needed to refuse it.
+type Volume struct {
+	ContainerPath string `mesos:"1,container_path"`
 }
 
 // DockerInfo is ContainerInfo.DockerInfo.
