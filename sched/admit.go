@@ -20,7 +20,7 @@ func Admit(s *state.Snapshot, spec *model.AppSpec) error {
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(admitName(s, spec.ID), admitSecrets(s, env.Name, spec), admitOutside(s, spec)); err != nil {
+	if err := cmp.Or(admitName(s, spec.ID), admitSecrets(s, env.Name, spec), AdmitOutside(s, spec)); err != nil {
 		return err
 	}
 	if spec.Instances == 0 {
@@ -89,10 +89,10 @@ func admitName(s *state.Snapshot, id string) error {
 	return nil
 }
 
-// admitOutside refuses to let an app begin to write to a host path or an NFS export to which it writes in another
-// environment: a promotion would start a second database on the files of the first. Marathon's documents cannot say
-// that this is meant, and are admitted.
-func admitOutside(s *state.Snapshot, spec *model.AppSpec) error {
+// AdmitOutside is the part of Admit that refuses to let an app begin to write to a host path or an NFS export to which it
+// writes in another environment: a promotion would start a second database on the files of the first. Marathon's
+// documents cannot say that this is meant, and are admitted.
+func AdmitOutside(s *state.Snapshot, spec *model.AppSpec) error {
 	if !spec.DeclaresShared() {
 		return nil
 	}

@@ -101,7 +101,7 @@ func (s *Server) template(ctx context.Context, snap *state.Snapshot, id, name st
 		if err != nil {
 			return model.AppSpec{}, err
 		}
-		if raw := config.Labels[SpecLabel]; raw != "" {
+		if raw := config.Labels[SpecLabel]; raw != "" && (raw != "{}" || state.Apps.Get(snap, id) == nil) { // "{}": built from a file without an app
 			spec, err := model.ParseSpec([]byte(raw), json.Unmarshal) // fields of a newer builder are ignored
 			if err != nil {
 				return spec, model.Errorf(model.CodeInvalid, "image %s has an app spec that is not valid", image).Because("%v", err)
@@ -199,7 +199,8 @@ func (s *Server) promote(ctx context.Context, req *PromoteRequest) (any, error) 
 		return nil, err
 	}
 	to := model.AppID(req.To, name)
-	if err := checkOwnVolumes(snap, rel, req.To, to); err != nil {
+	template, err := promotedTemplate(snap, rel, to)
+	if err != nil {
 		return nil, err
 	}
 	instances := a.Instances
@@ -209,32 +210,8 @@ func (s *Server) promote(ctx context.Context, req *PromoteRequest) (any, error) 
 	if req.Instances != nil {
 		instances = *req.Instances
 	}
-	return s.release(ctx, to, req.To, templateOf(rel), instances, "promote",
+	return s.release(ctx, to, req.To, template, instances, "promote",
 		model.Release{Digest: rel.Digest, From: model.ReleaseKey(from, rel.Version), RolloutAt: req.RolloutAt})
-}
-
-// checkOwnVolumes refuses a promotion after which the app with an id would begin to write to a volume of the promoted release.
-// For specs that say which volumes are shared the log decides. Those of Marathon's API do not, and have lost their {env}.
-func checkOwnVolumes(snap *state.Snapshot, rel *model.Release, env, id string) error {
-	if rel.Spec.DeclaresShared() {
-		return nil
-	}
-	var present []model.VolumeMount
-	if a := state.Apps.Get(snap, id); a != nil {
-		if r := state.Releases.Get(snap, model.ReleaseKey(id, a.Release)); r != nil {
-			present = r.Spec.Volumes
-		}
-	}
-	for _, m := range templateOf(rel).InEnv(env).Volumes {
-		place := cmp.Or(m.Name, m.Outside())
-		same := func(o model.VolumeMount) bool { return cmp.Or(o.Name, o.Outside()) == place }
-		if place != "" && !m.ReadOnly && slices.ContainsFunc(rel.Spec.Volumes, same) && !slices.ContainsFunc(present, same) {
-			return model.Errorf(model.CodeConflict, "%s would write to %s, as %s does", id, place, rel.App).
-				Because("its name has no {env} in release %d; a change through Marathon's API fills that in", rel.Version).
-				Try("deploy the app's file again, with {env} in that name, and promote that; if both are meant to have these files, create %s with them first", id)
-		}
-	}
-	return nil
 }
 
 // receiptFor enforces RequireReceipt of the target environment: the release

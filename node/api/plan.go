@@ -65,10 +65,15 @@ func (s *Server) plan(ctx context.Context, next *command.CreateRelease) (any, er
 func changes(from, to *model.Release) ([]Change, error) {
 	var sides [2]any
 	for i, r := range []*model.Release{from, to} {
+		mounts := map[string]model.VolumeMount{} // by path, so that a change of any is shown
+		for _, m := range r.Spec.Volumes {
+			mounts[m.Path] = m
+		}
 		raw, err := json.Marshal(struct {
-			Digest string `json:"digest,omitempty"`
+			Digest  string                       `json:"digest,omitempty"`
+			Volumes map[string]model.VolumeMount `json:"volumes,omitempty"`
 			*model.AppSpec
-		}{r.Digest, &r.Spec})
+		}{r.Digest, mounts, &r.Spec})
 		if err != nil {
 			return nil, err
 		}

@@ -15,6 +15,7 @@ import (
 	"appliance/raft/state"
 	"appliance/registry"
 	"appliance/registry/ref"
+	"appliance/sched"
 )
 
 // LocalName removes the address of the cluster's registry from the name of an image: that on
@@ -75,6 +76,12 @@ func (a *Admission) Propose(ctx context.Context, c command.Command) (command.Res
 func (a *Admission) admitted(ctx context.Context, c command.Command) (command.Command, error) {
 	switch c := c.(type) {
 	case *command.ScaleApp:
+		snap := a.Store.Snapshot()
+		if rel := state.Releases.Get(snap, model.ReleaseKey(c.App, c.Release)); rel != nil { // a rollback
+			if err := sched.AdmitOutside(snap, &rel.Spec); err != nil {
+				return nil, err
+			}
+		}
 		return c, checkInstances(c.Instances)
 	case *command.CreateRelease:
 		out := *c

@@ -51,6 +51,8 @@ func idleSpec(spec model.AppSpec, instances int) (out model.AppSpec, readOnly []
 				out.Volumes[i].Size = 0 // only a writer may have one
 			}
 			readOnly = append(readOnly, m.Name)
+		} else if instances > 0 && m.Name != "" && !m.ReadOnly {
+			out.Volumes[i].Shared = true // a spec of Marathon does not say so
 		}
 	}
 	return out, readOnly

@@ -191,7 +191,19 @@ type Release struct {
 // InEnv returns a copy of the spec with "{env}" replaced by the environment in
 // route hosts, sources of volumes, values of variables and names of secrets.
 func (s AppSpec) InEnv(env string) AppSpec {
-	fill := func(v string) string { return strings.ReplaceAll(v, "{env}", env) }
+	return s.mapEnvFields(func(v string) string { return strings.ReplaceAll(v, "{env}", env) })
+}
+
+// EnvFields returns the values in which InEnv would replace "{env}".
+func (s AppSpec) EnvFields() (values []string) {
+	s.mapEnvFields(func(v string) string {
+		values = append(values, v)
+		return v
+	})
+	return values
+}
+
+func (s AppSpec) mapEnvFields(fill func(string) string) AppSpec {
 	s.Routes = append([]Route(nil), s.Routes...)
 	for i := range s.Routes {
 		r := &s.Routes[i]

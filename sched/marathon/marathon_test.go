@@ -780,3 +780,10 @@ func TestOnlyChangesOfUsersConflict(t *testing.T) {
 		}
 	}
 }
+
+// Else it would be deleted with the group of the app that it was promoted from.
+func TestPromotedAppHasItsOwnID(t *testing.T) {
+	if id := publicID(&model.Release{App: "/production/a", From: "/test/a@1", Spec: model.AppSpec{Marathon: []byte(`{"id": "/test/a"}`)}}); id != "/production/a" {
+		t.Error(id)
+	}
+}

@@ -46,13 +46,16 @@ func publicID(rel *model.Release) string {
 	var doc struct {
 		ID string `json:"id"`
 	}
-	if json.Unmarshal(rel.Spec.Marathon, &doc) == nil && doc.ID != "" {
-		if doc.ID[0] != '/' {
-			return "/" + doc.ID
-		}
-		return doc.ID
+	if json.Unmarshal(rel.Spec.Marathon, &doc) != nil || doc.ID == "" {
+		return rel.App
 	}
-	return rel.App
+	if doc.ID[0] != '/' {
+		doc.ID = "/" + doc.ID
+	}
+	if rel.From != "" { // older versions have promoted the id, too
+		return rel.App
+	}
+	return doc.ID
 }
 
 // render returns an app in the form of GET.
