@@ -115,11 +115,7 @@ func AdmitOutside(s *state.Snapshot, spec *model.AppSpec) error {
 // writesThere reports whether the present release of an app writes to the place of a mount that spec has. A host path is
 // the same place if both can run on one node only.
 func writesThere(s *state.Snapshot, id string, m model.VolumeMount, spec *model.AppSpec) bool {
-	a := state.Apps.Get(s, id)
-	if a == nil {
-		return false
-	}
-	r := state.Releases.Get(s, model.ReleaseKey(id, a.Release))
+	r := state.PresentRelease(s, id)
 	if r == nil || !slices.ContainsFunc(r.Spec.Volumes, func(o model.VolumeMount) bool { return o.Outside() == m.Outside() }) {
 		return false
 	}

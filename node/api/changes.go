@@ -96,24 +96,26 @@ func (s *Server) template(ctx context.Context, snap *state.Snapshot, id, name st
 	if image == "" {
 		image = name
 	}
+	present := state.PresentRelease(snap, id)
 	if found, ok := resolve(snap, image); ok {
 		config, err := s.Proposer.Images.Config(ctx, found.Repository, string(found.Digest))
 		if err != nil {
 			return model.AppSpec{}, err
 		}
-		if raw := config.Labels[SpecLabel]; raw != "" && (raw != "{}" || state.Apps.Get(snap, id) == nil) { // "{}": built from a file without an app
+		if raw := config.Labels[SpecLabel]; raw != "" {
 			spec, err := model.ParseSpec([]byte(raw), json.Unmarshal) // fields of a newer builder are ignored
 			if err != nil {
 				return spec, model.Errorf(model.CodeInvalid, "image %s has an app spec that is not valid", image).Because("%v", err)
+			}
+			if raw == "{}" && present != nil { // built from a file without an app
+				spec = templateOf(present)
 			}
 			spec.Image = image
 			return spec, nil
 		}
 	}
-	if a := state.Apps.Get(snap, id); a != nil {
-		if rel := state.Releases.Get(snap, model.ReleaseKey(id, a.Release)); rel != nil {
-			return templateOf(rel), nil
-		}
+	if present != nil {
+		return templateOf(present), nil
 	}
 	if req.Image != "" {
 		spec := model.DefaultSpec()

@@ -31,8 +31,7 @@ func (h *fixture) succeed(app string) {
 }
 
 func (h *fixture) spec(app string) model.AppSpec {
-	snap := h.Store.Snapshot()
-	return state.Releases.Get(snap, model.ReleaseKey(app, state.Apps.Get(snap, app).Release)).Spec
+	return state.PresentRelease(h.Store.Snapshot(), app).Spec
 }
 
 func TestRestartNeedsNoNodeThatHadTheImage(t *testing.T) {
@@ -55,12 +54,14 @@ func (h *fixture) changedByMarathon() {
 
 func TestPromotionAfterAChangeByMarathon(t *testing.T) {
 	for fields, want := range map[string]int{
-		`"volumes": [{"name": "db-{env}", "path": "/data", "readOnly": true}]`: http.StatusConflict,
-		`"volumes": [{"name": "db", "path": "/data"}]`:                         http.StatusConflict,
-		`"volumes": [{"nfs": "files:/db", "path": "/data"}]`:                   http.StatusConflict,
-		`"volumes": [{"hostPath": "/srv/db-{env}", "path": "/data"}]`:          http.StatusConflict,
-		`"env": {"DATABASE": "db.{env}"}`:                                      http.StatusConflict,
-		`"env": {"DATABASE": "db"}`:                                            http.StatusOK,
+		`"volumes": [{"name": "db-{env}", "path": "/data", "readOnly": true}]`:   http.StatusConflict,
+		`"volumes": [{"name": "db", "path": "/data"}]`:                           http.StatusConflict,
+		`"volumes": [{"nfs": "files:/db", "path": "/data"}]`:                     http.StatusConflict,
+		`"volumes": [{"hostPath": "/srv/db-{env}", "path": "/data"}]`:            http.StatusConflict,
+		`"env": {"DATABASE": "db.{env}"}`:                                        http.StatusConflict,
+		`"volumes": [{"nfs": "files:/photos", "path": "/data", "shared": true}]`: http.StatusOK,
+		`"volumes": [{"hostPath": "/var/log/web", "path": "/data"}]`:             http.StatusOK,
+		`"env": {"DATABASE": "db"}`:                                              http.StatusOK,
 	} {
 		h := newFixture(t)
 		raiseLevel(h)
@@ -88,10 +89,11 @@ func TestRollbackStartsNoSecondWriterOfAnExport(t *testing.T) {
 
 func TestImageWithoutSettingsKeepsTheVolumes(t *testing.T) {
 	h := newFixture(t)
-	h.deployed(t, "test", `{"image": "web", "volumes": [{"name": "db", "path": "/data"}]}`)
-	h.push("web", "latest", digest, "{}")
-	if resp := h.call(t, "POST", "/deploy", `{"app": "web", "env": "test", "image": "web"}`, nil); resp.StatusCode != http.StatusOK || len(h.spec("/test/web").Volumes) != 1 {
-		t.Error(resp.Status, h.spec("/test/web").Volumes)
+	h.push("web", "2", digest, "{}")
+	h.deployed(t, "test", `{"image": "web:2", "volumes": [{"name": "db", "path": "/data"}]}`)
+	resp := h.call(t, "POST", "/deploy", `{"app": "web", "env": "test"}`, nil)
+	if spec := h.spec("/test/web"); resp.StatusCode != http.StatusOK || len(spec.Volumes) != 1 || spec.Image != "web" {
+		t.Errorf("%s: %+v", resp.Status, spec)
 	}
 }
 

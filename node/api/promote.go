@@ -56,12 +56,13 @@ func checkOwnVolumes(snap *state.Snapshot, rel *model.Release, id string) error 
 	}
 	env, _ := model.SplitAppID(id)
 	var present []model.VolumeMount
-	if a := state.Apps.Get(snap, id); a != nil {
-		if r := state.Releases.Get(snap, model.ReleaseKey(id, a.Release)); r != nil {
-			present = r.Spec.Volumes
-		}
+	if r := state.PresentRelease(snap, id); r != nil {
+		present = r.Spec.Volumes
 	}
 	for _, m := range templateOf(rel).InEnv(env).Volumes {
+		if m.Name == "" && m.Shared || m.HostPath != "" && rel.Spec.PinnedTo() == "" { // that is meant, or may be another node's
+			continue
+		}
 		place := cmp.Or(m.Name, m.Outside())
 		same := func(o model.VolumeMount) bool { return cmp.Or(o.Name, o.Outside()) == place }
 		if place != "" && !m.ReadOnly && slices.ContainsFunc(rel.Spec.Volumes, same) && !slices.ContainsFunc(present, same) {

@@ -17,7 +17,7 @@ import (
 func presentSpecs(s *state.Snapshot) iter.Seq2[*model.App, *model.AppSpec] {
 	return func(yield func(*model.App, *model.AppSpec) bool) {
 		for a := range state.Apps.All(s) {
-			if r := state.Releases.Get(s, model.ReleaseKey(a.ID, a.Release)); r != nil && a.Instances > 0 && !yield(a, &r.Spec) {
+			if r := state.PresentRelease(s, a.ID); r != nil && a.Instances > 0 && !yield(a, &r.Spec) {
 				return
 			}
 		}

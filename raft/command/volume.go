@@ -283,7 +283,7 @@ func CheckUnused(s *state.Snapshot, volume string) *model.Error {
 		return err
 	}
 	for a := range state.Apps.All(s) {
-		if r := state.Releases.Get(s, model.ReleaseKey(a.ID, a.Release)); r == nil || r.Spec.Once {
+		if r := state.PresentRelease(s, a.ID); r == nil || r.Spec.Once {
 			continue
 		}
 		for i := range a.Instances {

@@ -783,7 +783,9 @@ func TestOnlyChangesOfUsersConflict(t *testing.T) {
 
 // Else it would be deleted with the group of the app that it was promoted from.
 func TestPromotedAppHasItsOwnID(t *testing.T) {
-	if id := publicID(&model.Release{App: "/production/a", From: "/test/a@1", Spec: model.AppSpec{Marathon: []byte(`{"id": "/test/a"}`)}}); id != "/production/a" {
-		t.Error(id)
+	for from, doc := range map[string]string{"/test/a@1": `{"id": "/a"}`, "": `{"id": "/test/a"}`} { // the second was changed since
+		if id := publicID(&model.Release{App: "/production/a", From: from, Spec: model.AppSpec{Marathon: []byte(doc)}}); id != "/production/a" {
+			t.Error(doc, id)
+		}
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/json"
 	"maps"
+	"path"
+	"strings"
 
 	"appliance/raft/model"
 	"appliance/raft/state"
@@ -52,7 +54,7 @@ func publicID(rel *model.Release) string {
 	if doc.ID[0] != '/' {
 		doc.ID = "/" + doc.ID
 	}
-	if rel.From != "" { // older versions have promoted the id, too
+	if rel.From != "" || !strings.HasSuffix(rel.App, path.Clean(doc.ID)) { // older versions have promoted the id, too
 		return rel.App
 	}
 	return doc.ID
