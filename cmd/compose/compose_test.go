@@ -360,6 +360,7 @@ services:
   settles: {image: db, volumes: ["./a:/data"], x-appliance: {upgrade: {settle: 10s}}}
   placed: {image: db, volumes: ["./b:/data"], x-appliance: {constraints: [{attribute: disk, operator: IS, value: ssd}]}}
   spread: {image: db, volumes: ["./d:/data"], x-appliance: {upgrade: {maxOver: 0}, constraints: [{attribute: hostname, operator: UNIQUE}]}}
+  named: {image: db, volumes: ["./e:/data"], x-appliance: {constraints: [{attribute: hostname, operator: LIKE, value: db1}]}}
   listed: {image: db, x-appliance: {volumes: [{nfs: "files:/db", path: /data}]}}
   overlaps: {image: web, volumes: ["./c:/data"], x-appliance: {upgrade: {maxOver: 1}}}
   media: {image: web, volumes: ["media:/media"], deploy: {update_config: {order: start-first}}}
@@ -369,7 +370,7 @@ volumes:
 	for name, want := range map[string]struct {
 		maxOver float64
 		node    string
-	}{"settles": {0, "ms1"}, "placed": {0, "ms1"}, "spread": {0, ""}, "listed": {0, ""}, "overlaps": {1, "ms1"}, "media": {1, "ms1"}} {
+	}{"settles": {0, "ms1"}, "placed": {0, "ms1"}, "spread": {0, "ms1"}, "named": {0, ""}, "listed": {0, ""}, "overlaps": {1, "ms1"}, "media": {1, "ms1"}} {
 		if s := services[name].Spec; s.Upgrade.MaxOver != want.maxOver || s.Upgrade.MinHealth != want.maxOver || s.PinnedTo() != want.node || s.Volumes[0].Shared != (name == "media") {
 			t.Errorf("%s: %+v on %q with %+v", name, s.Upgrade, s.PinnedTo(), s.Volumes)
 		}

@@ -198,7 +198,9 @@ func protectOutside(s *types.ServiceConfig, before, after *model.AppSpec) {
 	if after.Instances <= 1 && !overlaps && slices.ContainsFunc(after.Volumes, func(m model.VolumeMount) bool { return m.Outside() != "" }) {
 		after.Upgrade.MinHealth, after.Upgrade.MaxOver = 0, 0
 	}
-	placed := slices.ContainsFunc(after.Constraints, func(c model.Constraint) bool { return c.Attribute == "hostname" })
+	placed := slices.ContainsFunc(after.Constraints, func(c model.Constraint) bool {
+		return c.Attribute == "hostname" && (after.Instances > 1 || slices.Contains([]string{"IS", "CLUSTER", "LIKE"}, c.Operator))
+	})
 	if node := before.PinnedTo(); node != "" && !placed && after.DataDirectory() != "" {
 		after.Constraints = append(after.Constraints, model.Pin(node))
 	}

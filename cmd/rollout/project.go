@@ -172,7 +172,11 @@ func (p *Project) checkMachine(ctx context.Context, nodes []api.NodeView) error 
 		if err != nil {
 			return err
 		}
-		if node != s.Spec.PinnedTo() && slices.ContainsFunc(nodes, func(n api.NodeView) bool { return n.Name == node && n.Status != model.NodeLeft }) {
+		switch {
+		case node == "" || node == s.Spec.PinnedTo():
+		case !slices.ContainsFunc(nodes, func(n api.NodeView) bool { return n.Name == node && n.Status != model.NodeLeft }):
+			p.Note(fmt.Sprintf("%s: its data was in %s of %s, which is not in the cluster; it gets what this machine has", s.Name, dir, node))
+		default:
 			return model.Errorf(model.CodeConflict, "%s would move to %s without its data", s.Name, s.Spec.PinnedTo()).Because("it writes to %s of %s", dir, node).
 				Try("deploy on %s; or to move it: appliance stop %s, copy the directory, and deploy again", node, app.ID)
 		}
@@ -189,8 +193,9 @@ func (p *Project) dataOf(ctx context.Context, app api.AppView) (node, dir string
 	}
 	if node = present[0].Spec.PinnedTo(); node == "" {
 		var tasks []api.TaskView
-		if err = p.API.Get(ctx, "/tasks?app="+url.QueryEscape(app.ID), &tasks); len(tasks) > 0 {
-			node = tasks[0].NodeName
+		err = p.API.Get(ctx, "/tasks?all&app="+url.QueryEscape(app.ID), &tasks)
+		for _, t := range tasks { // the newest is the last
+			node = cmp.Or(t.NodeName, node)
 		}
 	}
 	return node, present[0].Spec.DataDirectory(), err

@@ -43,7 +43,7 @@ func (c *cluster) Get(_ context.Context, _ string, out any) error {
 	case *[]model.Release:
 		*out = slices.Clone(c.releases)
 	case *[]api.TaskView:
-		*out = []api.TaskView{{NodeName: "srv1"}}
+		*out = []api.TaskView{{NodeName: "srv2"}, {NodeName: "srv1"}, {}}
 	}
 	return nil
 }
@@ -196,7 +196,7 @@ func TestServiceStaysWithItsDirectory(t *testing.T) {
 		"it gives that up":    {on("srv1", data), on("srv2", model.VolumeMount{Name: "data"}), false},
 	} {
 		p := &Project{Project: &compose.Project{Name: "shop", Services: []compose.Service{{Name: "db", App: "shop/db", Spec: tt.to}}},
-			API: &cluster{releases: []model.Release{{Version: 1, Spec: tt.from}}}, Env: "test",
+			API: &cluster{releases: []model.Release{{Version: 1, Spec: tt.from}}}, Env: "test", Note: func(string) {},
 			apps: map[string]api.AppView{"/test/shop/db": {App: &model.App{ID: "/test/shop/db", Release: 1}}}}
 		if err := p.checkMachine(t.Context(), []api.NodeView{{Node: &model.Node{Name: "srv1"}}}); (err != nil) != tt.refused {
 			t.Errorf("%s: %v", name, err)
