@@ -279,8 +279,8 @@ the files that lack a part. To read such a part is an error until it is written 
 
 // printOutside names the restored apps that need more than the cluster.
 func printOutside(p *ui.Printer, out *backup.Restored) {
-	for _, app := range slices.Sorted(maps.Keys(out.Paused)) {
-		p.Line("%s writes to an NFS server, and was not started; when the other cluster does not run it any more: appliance scale %[1]s %d", app, out.Paused[app])
+	for _, app := range slices.Sorted(maps.Keys(out.NotStarted)) {
+		p.Line("%s writes to an NFS server, and was not started; when the other cluster does not run it any more: appliance scale %[1]s %d", app, out.NotStarted[app])
 	}
 	for _, app := range slices.Sorted(maps.Keys(out.Directories)) {
 		p.Line("%s needs what it had on its machine, which no backup has: %s", app, strings.Join(out.Directories[app], ", "))

@@ -14,7 +14,7 @@ import (
 // refuses one that would lead that app to the data of the release's own.
 func promotedTemplate(snap *state.Snapshot, rel *model.Release, id string) (model.AppSpec, error) {
 	template := templateOf(rel)
-	if err := cmp.Or(checkMarks(snap, rel, id), checkOwnVolumes(snap, rel, id)); err != nil || template.Marathon == nil {
+	if err := cmp.Or(checkEnvNotFilled(snap, rel, id), checkOwnVolumes(snap, rel, id)); err != nil || template.Marathon == nil {
 		return template, err
 	}
 	var doc map[string]json.RawMessage // its id decides which of Marathon's groups has the app
@@ -26,9 +26,9 @@ func promotedTemplate(snap *state.Snapshot, rel *model.Release, id string) (mode
 	return template, err
 }
 
-// checkMarks refuses a release of Marathon's API with the name of its environment where another release, of its app or of
-// that with an id, has {env}. That API shows the filled values, and gets them back.
-func checkMarks(snap *state.Snapshot, rel *model.Release, id string) error {
+// checkEnvNotFilled refuses a release in which Marathon's API has replaced {env} for good: that API shows the filled
+// values, and gets them back. Other releases tell where {env} was: those of the same app, and of the app with an id.
+func checkEnvNotFilled(snap *state.Snapshot, rel *model.Release, id string) error {
 	if rel.Spec.Marathon == nil {
 		return nil
 	}

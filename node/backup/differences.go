@@ -36,8 +36,8 @@ func writersOfNFS(then *state.Snapshot) map[string]int {
 	return apps
 }
 
-// pause scales apps to 0 in the state of a backup.
-func pause(then *state.Store, apps map[string]int) error {
+// scaleToZero takes the instances from apps in the state of a backup.
+func scaleToZero(then *state.Store, apps map[string]int) error {
 	index, tx := then.Index(), then.Begin()
 	defer tx.Commit(index)
 	for id := range apps {

@@ -35,8 +35,8 @@ type Restored struct {
 	Frozen  []string `json:"frozen,omitempty"` // apps whose command after the copy had not run when their volumes were copied
 	VIP     string   `json:"vip,omitempty"`    // that the other cluster had, and this one does not have
 	Tokens  int      `json:"tokens,omitempty"` // for the API; they name the CA of the other cluster
-	// Paused has the number of instances of apps that write to an NFS server. They are restored with none.
-	Paused map[string]int `json:"paused,omitempty"`
+	// NotStarted has the number of instances of apps that write to an NFS server. They are restored with none.
+	NotStarted map[string]int `json:"notStarted,omitempty"`
 	// Directories has those that apps mount from their machines, by app. No backup has them.
 	Directories map[string][]string `json:"directories,omitempty"`
 	// Pinned has the apps that run only on a node that this cluster does not have, and its name.
@@ -245,8 +245,8 @@ func (r *reader) cluster(ctx context.Context, out *Restored) error {
 		for id, key := range keys {
 			err = errors.Join(err, r.Keys.AddSealKey(id, key))
 		}
-		out.Paused = writersOfNFS(then)
-		if err = errors.Join(err, pause(store, out.Paused)); err == nil {
+		out.NotStarted = writersOfNFS(then)
+		if err = errors.Join(err, scaleToZero(store, out.NotStarted)); err == nil {
 			unsure, err = r.commit(ctx, head, store, volumes, withoutData(then, out), allKeys)
 		}
 	}

@@ -532,7 +532,7 @@ func TestRestoreOfAppsWithDataOutsideOfVolumes(t *testing.T) {
 	lost.create(t, at, 0)
 	next.Must(&command.PutIssuer{Issuer: model.LetsEncrypt()})
 	out, err := next.Restore(t.Context(), at, Selection{}, quiet)
-	if got := fmt.Sprint(out.Paused, out.Directories, out.Pinned, out.Issuers); err != nil || got != "map[/test/db:2] map[/test/web:[/srv/pages]] map[/test/web:old] [letsencrypt]" {
+	if got := fmt.Sprint(out.NotStarted, out.Directories, out.Pinned, out.Issuers); err != nil || got != "map[/test/db:2] map[/test/web:[/srv/pages]] map[/test/web:old] [letsencrypt]" {
 		t.Fatal(got, err)
 	}
 	for app, want := range map[string]int{"/test/db": 0, "/test/web": 1} {
