@@ -91,7 +91,7 @@ func admitName(s *state.Snapshot, id string) error {
 
 // AdmitOutside is the part of Admit that refuses to let an app begin to write to a host path or an NFS export to which it
 // writes in another environment: a promotion would start a second database on the files of the first. Marathon's
-// documents cannot say that this is meant, and are admitted.
+// documents cannot say that this is meant, and are admitted. The error has CodeConflict.
 func AdmitOutside(s *state.Snapshot, spec *model.AppSpec) error {
 	if !spec.DeclaresShared() {
 		return nil

@@ -63,7 +63,7 @@ func (s *Service) Complete(exposed, cmd []string, check *model.Check) (changed b
 // MakeDirectories creates the directories that the service mounts in an environment and that do not exist, as Compose does.
 func (s *Service) MakeDirectories(env string) error {
 	for _, dir := range s.Directories {
-		dir = strings.ReplaceAll(dir, "{env}", env)
+		dir = model.FillEnv(dir, env)
 		if _, err := os.Stat(dir); err == nil {
 			continue // perhaps a file
 		}

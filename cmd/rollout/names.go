@@ -83,7 +83,7 @@ func (n ownNames) check(ctx context.Context, c API, apps []api.AppView) error {
 		}
 	}
 	for _, name := range n.volumes {
-		name = strings.ReplaceAll(name, "{env}", n.env)
+		name = model.FillEnv(name, n.env)
 		mounts := func(r model.Release) bool {
 			return slices.ContainsFunc(r.Spec.Volumes, func(m model.VolumeMount) bool { return m.Name == name })
 		}

@@ -211,7 +211,7 @@ func opSetattr(c *compound) proto.Status {
 		if set.Mask.Has(proto.AttrSize) {
 			defer c.changedData(c.cur)
 		}
-		change := c.withoutSetuid(a, set)
+		change := c.withoutSetuid(a, c.withAllowedMode(a, set))
 		lsn, err := c.x.vol.SetAttr(c.cur, change, c.currentOrigin())
 		for c.x.vol.Mend(err) {
 			lsn, err = c.x.vol.SetAttr(c.cur, change, c.currentOrigin())
@@ -225,16 +225,21 @@ func opSetattr(c *compound) proto.Status {
 	return proto.OK
 }
 
-// withoutSetuid adds to a change of owner, or one of size by another user than root, that the file loses its setuid bits. The
-// kernel's client leaves that to the server. Ours always calls as root, and clears them by itself. As chmod(2) says, only
-// root and members of the file's group can set its setgid bit.
-func (c *compound) withoutSetuid(a store.Attr, s proto.SetAttr) proto.SetAttr {
+// withAllowedMode drops the setgid bit of a new mode, unless the caller is root or in the file's group (chmod(2)).
+func (c *compound) withAllowedMode(a store.Attr, s proto.SetAttr) proto.SetAttr {
+	group := a.GID
 	if s.Mask.Has(proto.AttrGroup) {
-		a.GID = s.GID
+		group = s.GID
 	}
-	if c.cred.UID != 0 && !c.inGroup(a.GID) {
+	if c.cred.UID != 0 && !c.inGroup(group) {
 		s.Mode &^= syscall.S_ISGID
 	}
+	return s
+}
+
+// withoutSetuid adds to a change of owner, or one of size by another user than root, that the file loses its setuid bits. The
+// kernel's client leaves that to the server. Ours always calls as root, and clears them by itself.
+func (c *compound) withoutSetuid(a store.Attr, s proto.SetAttr) proto.SetAttr {
 	bits := proto.SetuidBits(a.Mode)
 	clears := s.Mask.Has(proto.AttrOwner) || s.Mask.Has(proto.AttrGroup) || s.Mask.Has(proto.AttrSize) && c.cred.UID != 0
 	if clears && bits != 0 && a.Kind != proto.Dir && !s.Mask.Has(proto.AttrMode) {

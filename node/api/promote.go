@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"slices"
-	"strings"
 
 	"appliance/raft/model"
 	"appliance/raft/state"
@@ -37,7 +36,7 @@ func checkEnvNotFilled(snap *state.Snapshot, rel *model.Release, id string) erro
 	for _, app := range []string{rel.App, id} {
 		for other := range state.Releases.By(snap, "app", app) {
 			for _, marked := range templateOf(other).EnvFields() {
-				if filled := strings.ReplaceAll(marked, "{env}", env); filled != marked && slices.Contains(values, filled) && !slices.Contains(values, marked) {
+				if filled := model.FillEnv(marked, env); filled != marked && slices.Contains(values, filled) && !slices.Contains(values, marked) {
 					return model.Errorf(model.CodeConflict, "%s would get a value that is meant for %s", id, env).
 						Because("release %d of %s was made through Marathon's API, which has filled in an {env} of release %d of %s", rel.Version, rel.App, other.Version, app).
 						Try("deploy the app's file again, and promote that")

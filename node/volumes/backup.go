@@ -179,14 +179,17 @@ func (v *Service) Restore(ctx context.Context, name string, in io.Reader) (model
 // unlisted is the directory with an empty file for each volume of Restore that the state may never get.
 func (v *Service) unlisted() string { return v.Node.Dir("unlisted") }
 
+// unlistedFile is that of one volume.
+func (v *Service) unlistedFile(identity string) string { return filepath.Join(v.unlisted(), identity) }
+
 // restored reports whether Restore has made a volume here. It had data then, although it may never have been served.
 func (v *Service) restored(identity string) bool {
-	_, err := os.Stat(filepath.Join(v.unlisted(), identity))
+	_, err := os.Stat(v.unlistedFile(identity))
 	return err == nil
 }
 
 func (v *Service) finishRestore(r *server.Restored, identity string) error {
-	if err := errors.Join(os.MkdirAll(v.unlisted(), 0o700), durable.Write(filepath.Join(v.unlisted(), identity), nil)); err != nil {
+	if err := errors.Join(os.MkdirAll(v.unlisted(), 0o700), durable.Write(v.unlistedFile(identity), nil)); err != nil {
 		return err
 	}
 	return r.Finish()
@@ -223,7 +226,7 @@ func (v *Service) deleteOrphans(ctx context.Context, now time.Time) {
 		} else if identified(v.Store.Snapshot(), id) != nil {
 			v.remember(id) // in place of the file, see restored
 		}
-		if err == nil && os.RemoveAll(filepath.Join(v.unlisted(), id)) == nil {
+		if err == nil && os.RemoveAll(v.unlistedFile(id)) == nil {
 			v.orphans.Delete(id)
 		}
 	}

@@ -2,7 +2,6 @@ package command
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"appliance/raft/model"
@@ -142,18 +141,18 @@ func loseNeighbours(tx *state.Tx, index uint64, old *model.Task, volume string, 
 	}
 	for _, t := range collect(state.Tasks.By(&tx.Snapshot, "node", old.Node)) {
 		returned := !old.Live() && t.UnreachableAt.After(old.Status.At) // then the node has stopped the writer
-		if t.Unreachable() && !returned && slices.ContainsFunc(Claims(&tx.Snapshot, t), func(c model.Claim) bool { return c.Volume == volume }) {
+		if t.Unreachable() && !returned && mounts(&tx.Snapshot, t, volume) {
 			loseTask(tx, index, t, "task "+next.ID+" writes to its volume now", next.PlacedAt)
 		}
 	}
 }
 
-// levelFenceStopped is the protocol level from which loseSharers does something.
+// levelFenceStopped is the protocol level from which loseNeighboursAtOnce does something.
 const levelFenceStopped = 16
 
-// loseSharers is loseNeighbours at the time when a volume's only writer is lost on a node that is down. That is
-// needed if its app is deleted or renamed: the next writer then finds no former one.
-func loseSharers(tx *state.Tx, index uint64, writer *model.Task, at time.Time) {
+// loseNeighboursAtOnce is loseNeighbours at the time when a volume's only writer is lost on a node that is down.
+// That is needed if its app is deleted or renamed: the next writer then finds no former one.
+func loseNeighboursAtOnce(tx *state.Tx, index uint64, writer *model.Task, at time.Time) {
 	if n := state.Nodes.Get(&tx.Snapshot, writer.Node); n == nil || n.Status != model.NodeDown || ClusterLevel(&tx.Snapshot) < levelFenceStopped {
 		return
 	}

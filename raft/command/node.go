@@ -268,7 +268,7 @@ func loseTasks(tx *state.Tx, index uint64, n *model.Node, why string, at time.Ti
 // are ignored.
 func loseTask(tx *state.Tx, index uint64, t *model.Task, why string, at time.Time) {
 	if !state.Tasks.Get(&tx.Snapshot, t.ID).Live() && ClusterLevel(&tx.Snapshot) >= levelFenceStopped {
-		return // loseSharers has found it before
+		return // loseNeighboursAtOnce has found it before
 	}
 	node := t.Node
 	if n := state.Nodes.Get(&tx.Snapshot, t.Node); n != nil {
@@ -279,7 +279,7 @@ func loseTask(tx *state.Tx, index uint64, t *model.Task, why string, at time.Tim
 	lost.Status.Seq++
 	state.Tasks.Put(tx, index, &lost)
 	record(tx, index, at, "task", t.ID, "is lost: "+why, map[string]string{"app": t.App, "node": node})
-	loseSharers(tx, index, t, at)
+	loseNeighboursAtOnce(tx, index, t, at)
 }
 
 // SetNodeDrain keeps new tasks off a node, or allows them again.

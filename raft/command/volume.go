@@ -277,7 +277,8 @@ func mounts(s *state.Snapshot, t *model.Task, volume string) bool {
 }
 
 // CheckUnused is CheckUnmounted, and also returns an error between two tasks of an instance that mounts the volume, as
-// during a deployment or after a crash. Entries of the log must not use it: older masters would decide differently.
+// during a deployment or after a crash. It has CodeConflict. Entries of the log must not use it: older masters would
+// decide differently.
 func CheckUnused(s *state.Snapshot, volume string) *model.Error {
 	if err := CheckUnmounted(s, volume); err != nil || givenUp(s, volume) {
 		return err

@@ -188,10 +188,13 @@ type Release struct {
 	Template *AppSpec `json:"template,omitempty"`
 }
 
+// FillEnv replaces "{env}" in a value by the name of an environment.
+func FillEnv(value, env string) string { return strings.ReplaceAll(value, "{env}", env) }
+
 // InEnv returns a copy of the spec with "{env}" replaced by the environment in
 // route hosts, sources of volumes, values of variables and names of secrets.
 func (s AppSpec) InEnv(env string) AppSpec {
-	return s.mapEnvFields(func(v string) string { return strings.ReplaceAll(v, "{env}", env) })
+	return s.mapEnvFields(func(v string) string { return FillEnv(v, env) })
 }
 
 // EnvFields returns the values in which InEnv would replace "{env}".
