@@ -146,7 +146,12 @@ func keepUnchanged(spec, old *model.AppSpec) {
 	}
 	options := *spec.ContainerOptions()
 	keepFields(&options, base.ContainerOptions(), old.ContainerOptions())
-	keepFields(spec, base, old, "Instances", "Marathon")
+	keepFields(spec, base, old, "Instances", "Marathon", "Volumes")
+	for i, m := range spec.Volumes { // one by one: a document cannot say that a volume is local, or how large
+		if at := slices.IndexFunc(old.Volumes, func(o model.VolumeMount) bool { return o.Path == m.Path }); at >= 0 && slices.Contains(base.Volumes, m) {
+			spec.Volumes[i] = old.Volumes[at]
+		}
+	}
 	if spec.Container != old.Container {
 		spec.Container = &options
 		if reflect.ValueOf(options).IsZero() {

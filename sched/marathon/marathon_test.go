@@ -713,6 +713,20 @@ func TestOneParameterKeepsTheOtherOptions(t *testing.T) {
 	}
 }
 
+// A document cannot say that a volume is local, or how large.
+func TestAnotherVolumeKeepsTheSettingsOfTheFirst(t *testing.T) {
+	r := newRig(t, false)
+	r.Must(t, &raftcommand.InitCluster{Cluster: model.Cluster{ID: "c1", Level: raftcommand.Speaks}})
+	first := model.VolumeMount{Name: "db", Path: "/db", Local: true, Size: 100}
+	r.Deploy(t, model.AppSpec{ID: "/test/a", Image: "a:1", Network: "bridge", Volumes: []model.VolumeMount{first}})
+	r.want(200, "PUT", "/v2/apps/test/a?force=true", `{"container":{"docker":{"image":"a:1"},"volumes":[
+		{"containerPath":"/logs","mode":"RW","external":{"name":"logs","provider":"appliance"}},
+		{"containerPath":"/db","mode":"RW","external":{"name":"db","provider":"appliance"}}]}}`)
+	if got := state.PresentRelease(r.Store.Snapshot(), "/test/a").Spec.Volumes; len(got) != 2 || got[1] != first {
+		t.Errorf("%+v", got)
+	}
+}
+
 func TestOptionsOfVolumes(t *testing.T) {
 	r := newRig(t, false)
 	res, err := http.Post(r.url+"/v2/apps", "application/json", strings.NewReader(`{"id":"/test/a","container":{
