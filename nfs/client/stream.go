@@ -101,6 +101,11 @@ func (d *delegation) stream() {
 			return
 		case <-d.wake:
 			d.gather()
+			select {
+			case <-sync: // the other select could prefer a busy program again and again
+				sync, now = nil, d.unsaved()
+			default:
+			}
 			if sync != nil && d.idle() {
 				continue
 			}

@@ -529,7 +529,7 @@ func TestBusyHostSavesItsChanges(t *testing.T) {
 	} {
 		alone(t, func(r *rig, a *host) {
 			f := r.file(a.Client, "f")
-			for range 600 {
+			for range 535 { // a second, and the longest wait for more changes before and after it
 				must(t, f.Append(never, []byte("x")))
 				must(t, then(f))
 				time.Sleep(2 * time.Millisecond)
@@ -539,7 +539,7 @@ func TestBusyHostSavesItsChanges(t *testing.T) {
 			must(t, err)
 			defer v.Close()
 			if saved, _, err := v.Lookup(store.Root, "f"); err != nil || saved.Size < 100 {
-				t.Errorf("%s: after 1.2 s the disk has %d of 600 bytes: %v", name, saved.Size, err)
+				t.Errorf("%s: after 1.07 s the disk has %d of 535 bytes: %v", name, saved.Size, err)
 			}
 		})
 	}
