@@ -116,11 +116,12 @@ simulated: ## measure in the simulator how soon failures are noticed, and that o
 chaos: build ## break a lab on purpose in every way of the short set and check what must hold (root, at most 10 minutes)
 	$(ROOT) timeout --foreground --signal=INT --kill-after=60 600 bin/appliance chaos run short --seed $(SEED)
 
-# One round of volume-lost has four losses, and counts as 16 s. It cannot show a missing sync, since two copies keep their power.
-chaos-volumes: build ## lose the master of volumes 100 times under load, 24 times with apps on it, then the power of all masters 8 times; print lost writes and stalls (root; 17 to 28 minutes)
+# One round of volume-lost has five losses, and counts as 20 s. It cannot show a missing sync, since two copies keep their power.
+chaos-volumes: build ## lose the master of volumes 100 times under load, 25 times with apps on it, then the power of all masters 8 times, and its disk; print lost writes and stalls (root; 17 to 28 minutes)
 	$(ROOT) bin/appliance chaos run volume-lost --for 400s --seed $(SEED)
-	$(ROOT) bin/appliance chaos run volume-lost --for 96s --seed $(SEED) --cluster vagrant/testdata/masters-with-apps.yaml
+	$(ROOT) bin/appliance chaos run volume-lost --for 100s --seed $(SEED) --cluster vagrant/testdata/masters-with-apps.yaml
 	$(ROOT) bin/appliance chaos run masters-lose-power --for 120s --seed $(SEED)
+	$(ROOT) bin/appliance chaos run volume-disk --seed $(SEED)
 
 # Not in the short set: they measure tenths of a second, so the machine must have nothing else to do.
 chaos-vip: build ## move the virtual address ten times and lose its holder ten times, under mixed load (root, 3 minutes)

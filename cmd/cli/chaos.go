@@ -60,6 +60,7 @@ var chaosVerbs = []chaosVerb{
 		cmd.Flags().DurationVar(&s.Delay, "delay", 300*time.Millisecond, "added to each fsync; a tenth of it to each write")
 	}},
 	{fault.HungDisk, "TARGET...", "Make the disk of the data directory hang (lab up --lying-disks)", "hungdisk mm2 --for 10s", nil},
+	{fault.BadDisk, "TARGET...", "Make reads, writes and syncs of the data directory fail (lab up --lying-disks)", "baddisk volume --for 10s", nil},
 	{fault.Clock, "TARGET...", "Set the service's clock wrong (needs the test build: make build-skewed)", "clock mm1 --offset=-2m", func(cmd *cobra.Command, s *chaos.Spec) {
 		cmd.Flags().DurationVar(&s.Offset, "offset", 0, "how far the clock is ahead; negative: behind")
 	}},

@@ -27,7 +27,7 @@ const (
 )
 
 // kinds are all single faults.
-var kinds = []string{fault.Kill, fault.Pause, PowerOff, Partition, OneWay, fault.Loss, fault.SlowLink, fault.FullDisk, fault.SlowDisk, fault.HungDisk, fault.Clock, fault.Address, fault.Busy}
+var kinds = []string{fault.Kill, fault.Pause, PowerOff, Partition, OneWay, fault.Loss, fault.SlowLink, fault.FullDisk, fault.SlowDisk, fault.HungDisk, fault.BadDisk, fault.Clock, fault.Address, fault.Busy}
 
 // RiskQuorum is the name of the risk that the masters lose their quorum.
 const RiskQuorum = "lose-quorum"
@@ -144,7 +144,7 @@ func (s Spec) check(lying bool) error {
 	case s.To != "" && len(s.Groups[0]) != 1:
 		return bad("%d machines cannot all have the address %s", len(s.Groups[0]), s.To).Try("leave out --to: each gets a free one")
 	}
-	if !lying && slices.Contains([]string{fault.FullDisk, fault.SlowDisk, fault.HungDisk}, s.Kind) {
+	if !lying && slices.Contains([]string{fault.FullDisk, fault.SlowDisk, fault.HungDisk, fault.BadDisk}, s.Kind) {
 		return bad("disk faults are not possible in this lab").Because("it was started without --lying-disks").
 			Try("appliance lab down, then appliance lab up --lying-disks")
 	}

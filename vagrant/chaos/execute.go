@@ -42,6 +42,7 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		defer r.watchOverload(ctx)()
 		defer r.load.throttle.suspend()()
 	}
+	r.harm = harm{}
 	verifyVolumes := r.watchVolumes(ctx, sc)
 	var mixed *visitors
 	if sc.only(move) || sc.only(losses...) {
@@ -100,7 +101,7 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 			}
 			r.logf("   %s", a.Title)
 			done = append(done, span{what: a.Title, began: at, ended: time.Now()})
-			if e.step.Do == unplug {
+			if e.step.Do == unplug && !e.step.Replaced {
 				group.Go(func() { sleep.For(ctx, e.step.For); _ = r.lab.Link(a.Machines[0], true) }) // or heal does it
 			}
 			if e.step.Yields {
@@ -141,7 +142,7 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		r.checkFollower(ctx, old)
 	}
 	verifyVolumes()
-	group.Go(func() { r.readVolumes(ctx, false) })
+	group.Go(func() { r.readVolumes(ctx, sc) })
 	group.Go(func() { r.monitor.compareHashes(ctx) })
 	r.readBack(ctx, &p)
 	group.Wait()
@@ -153,9 +154,7 @@ func (r *run) runScenario(ctx context.Context, sc Scenario, length time.Duration
 		r.calm = time.Since(r.began)
 	}
 	p.Clients = r.load.stats.swap()
-	if gap := volumeGap(p.Clients); p.Faults > 0 && sc.replacesMasters() && gap > worstStall { // also when they return
-		r.results.violate(stallRule, "%s: writes stalled for %s", sc.Name, gap.Round(time.Millisecond))
-	}
+	checkVolumeClients(r.results, sc, p)
 	if mixed != nil {
 		mixed.check(r.results, sc, done, &p)
 	}
@@ -196,8 +195,6 @@ func (r *run) runStep(ctx context.Context, st Step) (Active, error) {
 		return r.rotate(ctx)
 	case move:
 		return r.moveVIP(ctx)
-	case unplug:
-		return r.unplugVIP(ctx)
 	}
 	if st.Replaced {
 		return r.lose(ctx, st)
@@ -216,12 +213,21 @@ func (r *run) runStep(ctx context.Context, st Step) (Active, error) {
 			g[i] = r.replaceTurn(word)
 		}
 	}
-	if st.Do != restart && st.Do != wipe {
-		spec := st.Spec
-		spec.Kind, spec.Groups, spec.For = st.Do, gs, st.For
+	spec := st.Spec
+	spec.Kind, spec.Groups, spec.For = st.Do, gs, st.For
+	a, err := r.inject(ctx, spec)
+	if err == nil {
+		r.harm.add(r.cluster, spec, a.groups)
+	}
+	return a, err
+}
+
+// inject begins a fault, or does one of the actions that take machines away.
+func (r *run) inject(ctx context.Context, spec Spec) (Active, error) {
+	if !slices.Contains(actions, spec.Kind) {
 		return r.control.Begin(ctx, spec)
 	}
-	list, err := r.control.resolve(ctx, gs[:1])
+	list, err := r.control.resolve(ctx, spec.Groups[:1])
 	if err == nil {
 		err = r.control.canSpare(ctx, list[0])
 	}
@@ -229,13 +235,16 @@ func (r *run) runStep(ctx context.Context, st Step) (Active, error) {
 		return Active{}, err
 	}
 	for _, m := range list[0] {
-		if st.Do == wipe {
+		switch spec.Kind {
+		case wipe:
 			err = errors.Join(err, r.lab.Wipe(ctx, m))
-		} else {
+		case unplug: // unlike with a loss of all frames, its kernel knows it
+			err = errors.Join(err, r.lab.Link(m, false))
+		case restart:
 			err = errors.Join(err, r.lab.Stop(ctx, m), r.lab.Start(ctx, m))
 		}
 	}
-	return Active{Title: st.Do + " " + strings.Join(list[0], " "), Machines: list[0]}, err
+	return Active{Title: spec.Kind + " " + strings.Join(list[0], " "), Machines: list[0], groups: list}, err
 }
 
 // replaceTurn replaces the selectors next and nextmaster by a machine.

@@ -45,16 +45,17 @@ const (
 
 // load is the load of a run: its clients make requests until the run ends.
 type load struct {
-	cluster vagrant.Cluster
-	nodes   []*node
-	stats   *recorder
-	results *results
-	kv      *durable
-	lin     *linear
-	leases  *leases
-	volumes []*volume
-	writers writers     // of all volumes
-	steady  atomic.Bool // the number of instances must not change
+	cluster  vagrant.Cluster
+	nodes    []*node
+	stats    *recorder
+	results  *results
+	kv       *durable
+	lin      *linear
+	leases   *leases
+	volumes  []*volume
+	readFile reader      // of volumes
+	writers  writers     // of all volumes
+	steady   atomic.Bool // the number of instances must not change
 
 	throttle throttle
 
@@ -92,7 +93,7 @@ func (l *load) start(ctx context.Context) (stop func()) {
 		client(w.client, settleTime, writePause, w.write) // a write waits for its volume as long as it takes
 	}
 	for _, v := range l.volumes {
-		group.Go(func() { v.readOften(ctx) })
+		group.Go(func() { v.readOften(ctx, l.readFile) })
 	}
 	group.Go(func() { l.throttle.run(ctx, pressure.ProcessorTime) })
 	group.Go(func() { l.kv.run(ctx) })

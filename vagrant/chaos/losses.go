@@ -41,7 +41,8 @@ func (r *run) lose(ctx context.Context, st Step) (Active, error) {
 	}
 	lost, others := r.load.writers.split(victim)
 	others.swapStall()
-	a, err := r.control.Begin(ctx, Spec{Kind: st.Do, Groups: [][]string{{victim}}, For: lostTime})
+	r.load.checkNoticed("before "+st.Do+" "+victim, r.harm) // what the victim's app has noticed is dropped below
+	a, err := r.inject(ctx, Spec{Kind: st.Do, Groups: [][]string{{victim}}, For: lostTime})
 	if err != nil {
 		return Active{}, err
 	}
@@ -106,11 +107,6 @@ func (r *run) bypass(ctx context.Context, st Step) (Active, error) {
 	return a, nil
 }
 
-// replacesMasters reports whether all steps are carried out by lose.
-func (sc Scenario) replacesMasters() bool {
-	return !slices.ContainsFunc(sc.Steps, func(st Step) bool { return !st.Replaced })
-}
-
 // servedWithout returns an error while a master serves a volume, as another one sees it.
 func (r *run) servedWithout(ctx context.Context, master string) error {
 	masters := r.cluster.Masters()
@@ -167,13 +163,29 @@ func checkStalls(results *results, losses []Loss) {
 // volumesText is the part of Text about volumes.
 func (r *Report) volumesText() string {
 	var b strings.Builder
-	for _, kind := range append(slices.Clone(kinds), "") {
+	for _, kind := range append(slices.Clone(kinds), unplug, "") {
 		if n, median, worst := stalls(r.Losses, kind); n > 0 {
 			fmt.Fprintf(&b, "\nlosses of the volumes' master, %s: %d; writes stalled for %.2f s in the median, %.2f s at worst", cmp.Or(kind, "all"), n, median.Seconds(), worst.Seconds())
 		}
 	}
 	fmt.Fprintf(&b, "\n%d acknowledged writes with fsync to volumes read back, %d lost", r.VolumeWrites, r.VolumeLost)
 	return b.String()
+}
+
+// checkVolumeClients checks that a scenario had all its losses, and its longest stall. That includes the time in
+// which a lost master returns.
+func checkVolumeClients(results *results, sc Scenario, p ScenarioReport) {
+	if p.Refused > 0 && slices.ContainsFunc(sc.Steps, func(st Step) bool { return st.Replaced || st.Bypassed }) {
+		results.violate(stallRule, "%s: %d of %d steps were not carried out", sc.Name, p.Refused, p.Refused+p.Faults)
+	}
+	if gap := volumeGap(p.Clients); sc.limitsStalls() && gap > worstStall {
+		results.violate(stallRule, "%s: writes stalled for %s", sc.Name, gap.Round(time.Millisecond))
+	}
+}
+
+// limitsStalls reports whether each step hits a single master, or only restarts a service.
+func (sc Scenario) limitsStalls() bool {
+	return !slices.ContainsFunc(sc.Steps, func(st Step) bool { return !slices.Contains(singleMasters, st.On) && st.Do != restart })
 }
 
 // volumeGap returns the longest outage of the clients that write to volumes from agents.

@@ -58,13 +58,3 @@ func (r *run) spareHolder(ctx context.Context) (string, error) {
 	}
 	return list[0][0], r.control.canSpare(ctx, list[0])
 }
-
-// unplugVIP disconnects the network link of the holder of the virtual IP address. Unlike
-// with a loss of all frames, its kernel knows it.
-func (r *run) unplugVIP(ctx context.Context) (Active, error) {
-	holder, err := r.spareHolder(ctx)
-	if err != nil {
-		return Active{}, err
-	}
-	return Active{Title: unplug + " " + holder, Machines: []string{holder}}, r.lab.Link(holder, false)
-}

@@ -34,14 +34,29 @@ const (
 	maxClockOffset = 10 * time.Minute
 )
 
+// disables says whether a machine with that fault counts as down.
+func disables(f fault.Fault) bool {
+	switch f.Kind {
+	case fault.Kill, fault.Pause, PowerOff, fault.HungDisk, fault.FullDisk, fault.BadDisk,
+		fault.Address: // its node restarts, and the others must find it again
+		return true
+	case fault.SlowDisk:
+		return f.Delay >= failedDiskDelay
+	case fault.Loss:
+		return f.Percent >= unreachableLoss
+	case fault.SlowLink:
+		return f.Rate < minLinkRate
+	case fault.Clock:
+		return f.Offset.Abs() >= maxClockOffset
+	}
+	return false
+}
+
 // apply adds a fault of the machine. owner returns the machine with a hardware
 // address.
 func (v *view) apply(machine string, f fault.Fault, owner func(mac string) string) {
 	switch {
-	case f.Kind == fault.Kill, f.Kind == fault.Pause, f.Kind == fault.HungDisk, f.Kind == fault.FullDisk,
-		f.Kind == fault.Address, // its node restarts, and the others must find it again
-		f.Kind == fault.SlowDisk && f.Delay >= failedDiskDelay, f.Kind == fault.Loss && f.Percent >= unreachableLoss,
-		f.Kind == fault.SlowLink && f.Rate < minLinkRate, f.Kind == fault.Clock && f.Offset.Abs() >= maxClockOffset:
+	case disables(f):
 		v.down[machine] = true
 	case f.Kind == fault.Cut:
 		for _, mac := range f.In {
@@ -76,9 +91,6 @@ func (v *view) connected() int {
 func (v *view) checkPlan(plan map[string]fault.Fault, owner func(mac string) string) error {
 	before := v.connected()
 	for m, f := range plan {
-		if f.Kind == PowerOff {
-			v.down[m] = true
-		}
 		v.apply(m, f, owner)
 	}
 	if v.quorum() || v.connected() == before {

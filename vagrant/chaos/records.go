@@ -14,7 +14,10 @@ import (
 	"appliance/vagrant/chaos/writer"
 )
 
-const volumeRule = "no acknowledged write to a volume lost"
+const (
+	volumeRule = "no acknowledged write to a volume lost"
+	freshRule  = "an app reads what was acknowledged to another"
+)
 
 const (
 	// recordSize is no divisor of a block's size: records share blocks, also those of two hosts, and some are in two.
@@ -30,8 +33,6 @@ type volume struct {
 	name    string
 	writers []*volumeWriter
 	results *results
-	// read returns a file as the volume's master has it, without the mounts of the writers.
-	read func(ctx context.Context, volume, file string) ([]byte, error)
 
 	writing sync.RWMutex // shared by writes in progress
 
@@ -43,10 +44,14 @@ type volume struct {
 	closed   []*recordFile // not checked yet
 }
 
+// reader returns a file as one or more masters have it, by their names. It does not use the mounts of the writers.
+type reader func(ctx context.Context, volume, file string) (map[string][]byte, error)
+
 // recordFile is a file of records.
 type recordFile struct {
 	name  string
-	acked []time.Time // of each record; zero if it was not acknowledged
+	acked []time.Time           // of each record; zero if it was not acknowledged
+	last  map[*volumeWriter]int // the record that was last acknowledged to each
 }
 
 // record returns the content of record n, different for each record of each file.
@@ -63,8 +68,6 @@ type volumeWriter struct {
 	client string // name in the report
 	app    *node
 	volume *volume
-	// onMaster says that faults of masters may hit the app itself.
-	onMaster bool
 
 	mu      sync.Mutex
 	process string    // of the app, at its last response
@@ -80,7 +83,7 @@ type noticed struct {
 	first            string // error
 }
 
-// write writes one record. It returns errSkip if too many have not been read back.
+// write writes one record, and reads an earlier one. It returns errSkip if too many have not been read back.
 func (w *volumeWriter) write(ctx context.Context) error {
 	v := w.volume
 	v.writing.RLock()
@@ -90,17 +93,33 @@ func (w *volumeWriter) write(ctx context.Context) error {
 		return errSkip
 	}
 	began := time.Now()
-	if err := w.do(ctx, http.MethodPut, fmt.Sprintf("%s?at=%d", f.name, n*recordSize), f.record(n)); err != nil {
+	if _, err := w.do(ctx, http.MethodPut, fmt.Sprintf("%s?at=%d", f.name, n*recordSize), f.record(n)); err != nil {
 		return err
 	}
 	now := time.Now()
 	v.mu.Lock()
-	f.acked[n] = now
+	earlier, found := f.last[v.writers[rand.N(len(v.writers))]]
+	f.acked[n], f.last[w] = now, n
 	v.mu.Unlock()
 	w.mu.Lock()
-	defer w.mu.Unlock()
 	w.stall = max(w.stall, now.Sub(w.good))
 	w.good, w.began = now, began
+	w.mu.Unlock()
+	if !found {
+		return nil
+	}
+	return w.read(ctx, f, earlier)
+}
+
+// read reads an acknowledged record through the mount, whose cache may have an older state of its block.
+func (w *volumeWriter) read(ctx context.Context, f *recordFile, n int) error {
+	got, err := w.do(ctx, http.MethodGet, fmt.Sprintf("%s?at=%d&size=%d", f.name, n*recordSize, recordSize), nil)
+	if err != nil {
+		return err
+	}
+	if w.volume.results.check(freshRule, 1); !bytes.Equal(got, f.record(n)) {
+		w.volume.results.violate(freshRule, "client %q has read %.30q instead of record %d of %s", w.client, got, n, f.name)
+	}
 	return nil
 }
 
@@ -112,7 +131,7 @@ func (v *volume) next() (f *recordFile, n int) {
 		return nil, 0
 	}
 	if v.current == nil {
-		v.current = &recordFile{name: fmt.Sprint(time.Now().UnixNano())} // unlike those of earlier runs
+		v.current = &recordFile{name: fmt.Sprint(time.Now().UnixNano()), last: map[*volumeWriter]int{}} // unlike those of earlier runs
 	}
 	v.records++
 	v.current.acked = append(v.current.acked, time.Time{})
@@ -120,8 +139,8 @@ func (v *volume) next() (f *recordFile, n int) {
 }
 
 // do makes a request for a file of the volume, and records errors and restarts of the app.
-func (w *volumeWriter) do(ctx context.Context, method, file string, body []byte) error {
-	_, header, err := w.app.do(ctx, method, "/"+w.volume.name+"/"+file, string(body))
+func (w *volumeWriter) do(ctx context.Context, method, file string, body []byte) ([]byte, error) {
+	data, header, err := w.app.do(ctx, method, "/"+w.volume.name+"/"+file, string(body))
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if process := header.Get(writer.ProcessHeader); process != "" {
@@ -135,6 +154,12 @@ func (w *volumeWriter) do(ctx context.Context, method, file string, body []byte)
 			w.noticed.first = err.Error()
 		}
 	}
+	return data, err
+}
+
+// remove closes and removes a file.
+func (w *volumeWriter) remove(ctx context.Context, file string) error {
+	_, err := w.do(ctx, http.MethodDelete, file, nil)
 	return err
 }
 
@@ -170,19 +195,19 @@ func (v *volume) many() bool {
 
 // check reads all records written until now, compares and removes them. After an error
 // the next check continues.
-func (v *volume) check(ctx context.Context) error {
+func (v *volume) check(ctx context.Context, read reader) error {
 	v.checking.Lock()
 	defer v.checking.Unlock()
 	v.closeFile()
 	for ; len(v.closed) > 0; v.closed = v.closed[1:] {
 		f := v.closed[0]
-		data, err := v.read(ctx, v.name, f.name)
+		copies, err := read(ctx, v.name, f.name)
 		if err != nil {
 			return err // not readable now, which is no loss
 		}
-		v.verify(f, data)
+		v.verify(f, copies)
 		for _, w := range v.writers {
-			_ = w.do(ctx, http.MethodDelete, f.name, nil) // an error of the file system is recorded; the file then only takes space
+			_ = w.remove(ctx, f.name) // an error of the file system is recorded; the file then only takes space
 		}
 	}
 	return nil
@@ -199,17 +224,19 @@ func (v *volume) closeFile() {
 	}
 }
 
-// verify compares the acknowledged records of a closed file with its content.
-func (v *volume) verify(f *recordFile, data []byte) {
+// verify compares the acknowledged records of a closed file with the result of a reader.
+func (v *volume) verify(f *recordFile, copies map[string][]byte) {
 	for n, at := range f.acked {
 		if at.IsZero() {
 			continue
 		}
 		v.results.check(volumeRule, 1)
-		got := data[min(n*recordSize, len(data)):min((n+1)*recordSize, len(data))]
-		if !bytes.Equal(got, f.record(n)) {
-			v.results.violate(volumeRule, "%s:/%s (%d bytes) does not have record %d, which was acknowledged at %s, but %.30q",
-				v.name, f.name, len(data), n, at.Format("15:04:05.000"), got)
+		for master, data := range copies {
+			if got := data[min(n*recordSize, len(data)):min((n+1)*recordSize, len(data))]; !bytes.Equal(got, f.record(n)) {
+				v.results.violate(volumeRule, "%s:/%s (%d bytes on %s) does not have record %d, which was acknowledged at %s, but %.30q",
+					v.name, f.name, len(data), master, n, at.Format("15:04:05.000"), got)
+				break
+			}
 		}
 	}
 	v.mu.Lock()

@@ -39,11 +39,17 @@ func directory(t *testing.T) (v *volume, root string) {
 	if err := os.Mkdir(filepath.Join(root, "data"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	v = &volume{name: "data", results: newResults(t.Logf), read: func(_ context.Context, volume, file string) ([]byte, error) {
-		return os.ReadFile(filepath.Join(root, volume, file))
-	}}
+	v = &volume{name: "data", results: newResults(t.Logf)}
 	v.writers = []*volumeWriter{{app: writerIn(t, root), volume: v}, {app: writerIn(t, root), volume: v}}
 	return v, root
+}
+
+// copiesIn reads the volumes below root as if they had two copies, of which one has some damage.
+func copiesIn(root string, damage func([]byte) []byte) reader {
+	return func(_ context.Context, volume, file string) (map[string][]byte, error) {
+		data, err := os.ReadFile(filepath.Join(root, volume, file))
+		return map[string][]byte{"mm1": data, "mm2": damage(slices.Clone(data))}, err
+	}
 }
 
 func writeRecords(t *testing.T, v *volume, n int) {
@@ -70,13 +76,8 @@ func TestLostRecordsAreFound(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			v, root := directory(t)
-			read := v.read
-			v.read = func(ctx context.Context, volume, file string) ([]byte, error) {
-				data, err := read(ctx, volume, file)
-				return tt.damage(data), err
-			}
 			writeRecords(t, v, writes)
-			if err := v.check(t.Context()); err != nil {
+			if err := v.check(t.Context(), copiesIn(root, tt.damage)); err != nil {
 				t.Fatal(err)
 			}
 			r := &run{results: v.results, report: &Report{}, load: &load{kv: newDurable(nil, v.results)}}
@@ -91,23 +92,35 @@ func TestLostRecordsAreFound(t *testing.T) {
 }
 
 func TestRecordsAreKeptUntilTheyCanBeRead(t *testing.T) {
-	v, _ := directory(t)
-	read := v.read
-	v.read = func(context.Context, string, string) ([]byte, error) { return nil, errors.New("no master") }
+	v, root := directory(t)
+	fail := func(context.Context, string, string) (map[string][]byte, error) { return nil, errors.New("no master") }
 	v.records = maxRecords - 4
 	for range 2 {
-		if writeRecords(t, v, 2); v.check(t.Context()) == nil || v.results.checks(volumeRule)+v.results.violations() != 0 {
+		if writeRecords(t, v, 2); v.check(t.Context(), fail) == nil || v.results.checks(volumeRule)+v.results.violations() != 0 {
 			t.Fatal("records that cannot be read count as lost or as checked")
 		}
 	}
 	if err := v.writers[0].write(t.Context()); err != errSkip {
 		t.Errorf("more than %d records: %v", maxRecords, err)
 	}
-	v.read = read
-	if err := v.check(t.Context()); err != nil || v.results.checks(volumeRule) != 4 || v.results.violations() != 0 {
+	if err := v.check(t.Context(), copiesIn(root, slices.Clone)); err != nil || v.results.checks(volumeRule) != 4 || v.results.violations() != 0 {
 		t.Errorf("%d are checked: %v", v.results.checks(volumeRule), err)
 	}
 	writeRecords(t, v, 1)
+}
+
+func TestStaleReadsAreFound(t *testing.T) {
+	v, root := directory(t)
+	writeRecords(t, v, 10)
+	if v.results.checks(freshRule) < 8 || v.results.violations() != 0 {
+		t.Fatalf("%d reads, %d violations", v.results.checks(freshRule), v.results.violations())
+	}
+	if err := os.Truncate(filepath.Join(root, "data", v.current.name), 0); err != nil {
+		t.Fatal(err)
+	}
+	if writeRecords(t, v, 1); v.results.rule(freshRule).Violations != 1 {
+		t.Errorf("%+v", v.results.rule(freshRule))
+	}
 }
 
 func TestErrorsAndRestartsOfWritersAreFound(t *testing.T) {
@@ -120,29 +133,87 @@ func TestErrorsAndRestartsOfWritersAreFound(t *testing.T) {
 	}
 	restarted := func(t *testing.T, w *volumeWriter, root string) { w.app = writerIn(t, root) }
 	for name, tt := range map[string]struct {
-		scenario string
-		change   func(t *testing.T, w *volumeWriter, root string)
-		want     string
+		harm   harm
+		change func(t *testing.T, w *volumeWriter, root string)
+		want   string
 	}{
-		"nothing":                {"volume-lost", func(*testing.T, *volumeWriter, string) {}, ""},
-		"an error":               {"volume-lost", broken, "no space left"},
-		"a restart":              {"hung-disk-leader", restarted, "restarted"},
-		"a restart of its agent": {"power-loss-of-everything", restarted, ""},
+		"nothing":                {harm{}, func(*testing.T, *volumeWriter, string) {}, ""},
+		"an error":               {harm{}, broken, "no space left"},
+		"a restart":              {harm{absent: []string{"mm1"}, master: true}, restarted, "restarted"},
+		"a restart of its agent": {harm{ended: []string{"fake"}}, restarted, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v, root := directory(t)
 			writeRecords(t, v, 2)
 			tt.change(t, v.writers[0], root)
 			_ = v.writers[0].write(t.Context()) // its error is what the rule finds
-			sc, _ := Find(tt.scenario)
 			l := &load{writers: v.writers, results: v.results}
-			l.checkNoticed(sc)
-			l.checkNoticed(sc) // each is reported once
+			l.checkNoticed(name, tt.harm)
+			l.checkNoticed(name, tt.harm) // each is reported once
 			got := v.results.rule(unnoticedRule).Examples
 			if len(got) != min(len(tt.want), 1) || !strings.Contains(strings.Join(got, ""), tt.want) {
 				t.Errorf("%q, want %q", got, tt.want)
 			}
 		})
+	}
+}
+
+func TestOnlyAppsOfHarmedMachinesAreExcused(t *testing.T) {
+	cluster, err := vagrant.LoadFile("")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for steps, want := range map[string]string{
+		"kill mm1 mm2 mm3":                    "mm1 mm2 mm3",
+		"wipe ms2, wipe mm1":                  "mm1 ms2",
+		"poweroff ms1":                        "ms1",
+		"partition ms1":                       "",
+		"pause ms1, pause mm2":                "mm2 ms1",
+		"restart mm1, restart ms1":            "mm1",
+		"unplug mm3":                          "mm3",
+		"busy mm1 ms1":                        "",
+		"partition mm1 ms1 / mm2 mm3 ms2":     "mm1 ms1",
+		"partition mm1 / mm2 / mm3":           "mm1 mm2 mm3",
+		"partition mm1 / ms1":                 "",
+		"oneway mm2 mm3 ms1 ms2 / mm1":        "mm1",
+		"partition mm1 / mm2, partition ms1 ": "",
+	} {
+		var h harm
+		for step := range strings.SplitSeq(steps, ", ") {
+			kind, on, _ := strings.Cut(step, " ")
+			h.add(cluster, Spec{Kind: kind}, groups(on))
+		}
+		var got []string
+		for _, m := range cluster.Machines {
+			if h.excuses(m.Name) {
+				got = append(got, m.Name)
+			}
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%s: %v, want %s", steps, got, want)
+		}
+	}
+}
+
+func TestStallsAndMissingLossesOfScenariosAreFound(t *testing.T) {
+	stalled := ScenarioReport{Faults: 1, Clients: []ClientStats{{Client: volumeClient, LongestGap: worstStall + 1}}}
+	for _, tt := range []struct {
+		scenario   string
+		report     ScenarioReport
+		violations int
+	}{
+		{"volume-lost", stalled, 1},
+		{"hung-disk-leader", stalled, 1},
+		{"restart-all", stalled, 1},
+		{"all-masters-down", stalled, 0},
+		{"volume-lost", ScenarioReport{Faults: 99, Refused: 1}, 1},
+		{"storm", ScenarioReport{Faults: 9, Refused: 1}, 0},
+	} {
+		sc, _ := Find(tt.scenario)
+		results := newResults(t.Logf)
+		if checkVolumeClients(results, sc, tt.report); results.violations() != tt.violations {
+			t.Errorf("%s, %+v: %d violations", sc.Name, tt.report, results.violations())
+		}
 	}
 }
 
@@ -210,8 +281,8 @@ func TestAHundredLosses(t *testing.T) {
 	for _, e := range sc.events(400 * s) {
 		count[e.step.Do]++
 	}
-	for _, kind := range []string{fault.Kill, fault.Pause, Partition, PowerOff} {
-		if count[kind] != 25 {
+	for _, kind := range []string{fault.Kill, fault.Pause, Partition, unplug, PowerOff} {
+		if count[kind] != 20 {
 			t.Errorf("%d times %s", count[kind], kind)
 		}
 	}

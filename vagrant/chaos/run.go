@@ -49,6 +49,7 @@ type run struct {
 	rand      *rand.Rand
 	began     time.Time
 	checked   time.Time  // the end of the last read-back: later writes are at risk in the next fault
+	harm      harm       // of the running scenario
 	next      int        // machine of "next"
 	nextM     int        // master of "nextmaster"
 	round     []Scenario // the remaining scenarios of this round
@@ -259,7 +260,10 @@ func (r *run) runScenarios(ctx context.Context, list []Scenario) (*Report, error
 	if n := len(r.report.Scenarios); n > 0 {
 		r.readBack(ctx, &r.report.Scenarios[n-1]) // writes after its own check
 	}
-	r.readVolumes(ctx, true)
+	for _, v := range r.load.volumes {
+		r.readVolume(ctx, v, r.readCopies)
+	}
+	r.load.checkNoticed("the last read of the volumes", r.harm)
 	r.monitor.checkAudit(ctx, 0)
 	r.monitor.compareAnswers(ctx)
 	r.monitor.checkAlarms(ctx)

@@ -43,7 +43,7 @@ const (
 	wipe    = "wipe"    // the machine's disk is lost; it joins again with a token
 	rotate  = "rotate"  // all keys of the cluster are replaced
 	move    = "move"    // the holder of the virtual IP address is drained until another machine has it
-	unplug  = "unplug"  // the network link of that holder is disconnected
+	unplug  = "unplug"  // the machine's network link is disconnected
 )
 
 var actions = []string{restart, wipe, rotate, move, unplug}
@@ -87,17 +87,19 @@ var Scenarios = []Scenario{
 	{"node-wiped", "an agent and the master that serves the app's volume lose their disks and join again", 12 * s, []Step{
 		{At: 2 * s, Do: wipe, On: "ms2"},
 		{At: 4 * s, Do: wipe, On: "volume"}}, false, false},
-	{"volume-lost", "the master that serves the volumes is killed, frozen, partitioned, and loses power, each time until another one serves them", 16 * s, []Step{
-		{At: 1 * s, Every: 16 * s, Do: fault.Kill, On: "volume", Replaced: true, For: 3 * s},
-		{At: 5 * s, Every: 16 * s, Do: fault.Pause, On: "volume", Replaced: true, For: 3 * s},
-		{At: 9 * s, Every: 16 * s, Do: Partition, On: "volume", Replaced: true, For: 3 * s},
-		{At: 13 * s, Every: 16 * s, Do: PowerOff, On: "volume", Replaced: true, For: 3 * s}}, false, false},
+	{"volume-lost", "the master that serves the volumes is killed, frozen, partitioned, unplugged, and loses power, each time until another one serves them", 20 * s, []Step{
+		{At: 1 * s, Every: 20 * s, Do: fault.Kill, On: "volume", Replaced: true, For: 3 * s},
+		{At: 5 * s, Every: 20 * s, Do: fault.Pause, On: "volume", Replaced: true, For: 3 * s},
+		{At: 9 * s, Every: 20 * s, Do: Partition, On: "volume", Replaced: true, For: 3 * s},
+		{At: 13 * s, Every: 20 * s, Do: unplug, On: "volume", Replaced: true, For: 3 * s},
+		{At: 17 * s, Every: 20 * s, Do: PowerOff, On: "volume", Replaced: true, For: 3 * s}}, false, false},
 	{"masters-lose-power", "all masters lose power while apps write to volumes, so that only synced data is left", 30 * s, []Step{
 		{At: 2 * s, Every: 15 * s, Do: PowerOff, On: "masters", For: 2 * s, Spec: risk}}, false, true},
-	{"volume-disk", "the disk of the master that serves the volumes becomes slow, is full, and hangs", 48 * s, []Step{
+	{"volume-disk", "the disk of the master that serves the volumes becomes slow, is full, hangs, and fails", 64 * s, []Step{
 		{At: 2 * s, Do: fault.SlowDisk, On: "volume", For: 12 * s, Spec: Spec{Delay: 300 * time.Millisecond}},
-		{At: 18 * s, Do: fault.FullDisk, On: "volume", For: 12 * s},
-		{At: 34 * s, Do: fault.HungDisk, On: "volume", Replaced: true, For: 12 * s}}, false, true},
+		{At: 18 * s, Do: fault.FullDisk, On: "volume", Replaced: true, For: 12 * s},
+		{At: 34 * s, Do: fault.HungDisk, On: "volume", Replaced: true, For: 12 * s},
+		{At: 50 * s, Do: fault.BadDisk, On: "volume", Replaced: true, For: 12 * s}}, false, true},
 	{"volume-links", "the master that serves the volumes is cut off from the leader, from a follower, and from a writer, while all others reach it", 32 * s, []Step{
 		{At: 1 * s, Every: 32 * s, Do: Partition, On: "follower / leader", Bypassed: true, For: 12 * s},
 		{At: 14 * s, Every: 32 * s, Do: Partition, On: "leader / follower", Bypassed: true, For: 3 * s},

@@ -3,6 +3,7 @@ package chaos
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -50,9 +51,10 @@ func writtenOn(m vagrant.Machine) []string {
 // deployWriters deploys the writer apps and adds their clients to the load. They run
 // the machine's own binary, so that any image will do.
 func (r *run) deployWriters(ctx context.Context) error {
+	r.load.readFile = r.readPrimary
 	volumes := map[string]*volume{}
 	for _, name := range []string{ownVolume, sharedVolume} {
-		volumes[name] = &volume{name: name, results: r.results, read: r.readFile}
+		volumes[name] = &volume{name: name, results: r.results}
 		r.load.volumes = append(r.load.volumes, volumes[name])
 	}
 	for _, m := range r.cluster.Machines {
@@ -63,8 +65,8 @@ func (r *run) deployWriters(ctx context.Context) error {
 		mounts := []model.VolumeMount{{HostPath: "/usr/local/bin", Path: "/host/bin", ReadOnly: true}, {HostPath: "/run/appliance", Path: "/host/run"}}
 		for _, name := range writtenOn(m) {
 			mounts = append(mounts, model.VolumeMount{Name: name, Path: "/" + name, Shared: name == sharedVolume})
-			w := &volumeWriter{client: fmt.Sprintf("%s, %s on %s", volumeClient, name, m.Name), app: app, onMaster: m.Master(), volume: volumes[name]}
-			if w.onMaster {
+			w := &volumeWriter{client: fmt.Sprintf("%s, %s on %s", volumeClient, name, m.Name), app: app, volume: volumes[name]}
+			if m.Master() {
 				w.client = "master's " + w.client
 			}
 			volumes[name].writers, r.load.writers = append(volumes[name].writers, w), append(r.load.writers, w)
@@ -85,7 +87,7 @@ func (r *run) deployWriters(ctx context.Context) error {
 		return fmt.Errorf("the apps that write to volumes are not deployed: %w", err)
 	}
 	for _, w := range r.load.writers {
-		if err := retry(ctx, settleTime, func(ctx context.Context) error { return w.do(ctx, http.MethodDelete, "none", nil) }); err != nil {
+		if err := retry(ctx, settleTime, func(ctx context.Context) error { return w.remove(ctx, "none") }); err != nil {
 			return fmt.Errorf("the app of client %q does not answer: %w: see why with 'appliance ps'", w.client, err)
 		}
 	}
@@ -102,6 +104,39 @@ func (r *run) post(ctx context.Context, path string, request any) error {
 	defer cancel()
 	_, _, err = r.anyMaster().do(ctx, http.MethodPost, api.Prefix+path, string(body))
 	return err
+}
+
+// readPrimary is a reader that asks the present master of the volume.
+func (r *run) readPrimary(ctx context.Context, volume, file string) (map[string][]byte, error) {
+	data, err := r.readFile(ctx, volume, file)
+	return map[string][]byte{"its master": data}, err
+}
+
+// readCopies is a reader that moves the volume to each master with a copy, and last to the one that has served it. Otherwise
+// a copy that counts as complete could lack writes unnoticed.
+func (r *run) readCopies(ctx context.Context, volume, file string) (map[string][]byte, error) {
+	volumes, err := r.anyMaster().get[[]api.VolumeView](ctx, api.Prefix+"/volumes")
+	if err == nil {
+		err = copied(volumes, len(r.cluster.Masters()))
+	}
+	i := slices.IndexFunc(volumes, func(v api.VolumeView) bool { return v.Name == volume })
+	if err != nil || i < 0 {
+		return nil, cmp.Or(err, errors.New("it does not exist"))
+	}
+	primary := volumes[i].PrimaryName
+	others := slices.DeleteFunc(volumes[i].InSyncNames, func(name string) bool { return name == primary })
+	copies := map[string][]byte{}
+	for _, master := range append(others, primary) {
+		if len(others) > 0 {
+			if err := r.post(ctx, "/volumes/move", api.MoveVolume{Name: volume, To: master}); err != nil {
+				return nil, err
+			}
+		}
+		if copies[master], err = r.readFile(ctx, volume, file); err != nil {
+			return nil, err
+		}
+	}
+	return copies, nil
 }
 
 // readFile has the master of a volume read a file. One that does not exist is empty.
@@ -124,30 +159,36 @@ func (r *run) readFile(ctx context.Context, volume, file string) ([]byte, error)
 }
 
 // readOften reads records back during long scenarios.
-func (v *volume) readOften(ctx context.Context) {
+func (v *volume) readOften(ctx context.Context, read reader) {
 	for sleep.For(ctx, time.Second) == nil {
 		if v.many() {
 			try, cancel := context.WithTimeout(ctx, settleTime)
-			_ = v.check(try) // may fail during a fault; it is retried after a second
+			_ = v.check(try, read) // may fail during a fault; it is retried after a second
 			cancel()
 		}
 	}
 }
 
-// readVolumes checks that every acknowledged write to volumes can be read. Unless all
-// are wanted, it leaves out the volume of one host: that would lose its delegation, and
-// get it again only after the next scenario's first fault.
-func (r *run) readVolumes(ctx context.Context, all bool) {
+// readVolumes reads back after a scenario, from all copies if that was about volumes. It leaves out the volume of one
+// host: that would lose its delegation, and get it again only after the next scenario's first fault.
+func (r *run) readVolumes(ctx context.Context, sc Scenario) {
+	read := r.readPrimary
+	if sc.Long || slices.ContainsFunc(sc.Steps, func(st Step) bool { return st.On == "volume" }) {
+		read = r.readCopies
+	}
 	for _, v := range r.load.volumes {
-		if !all && v.name == ownVolume {
-			continue
+		if v.name != ownVolume {
+			r.readVolume(ctx, v, read)
 		}
-		long, cancel := context.WithTimeout(ctx, settleTime) // a large file may take longer than one attempt of retry
-		err := retry(long, settleTime, func(context.Context) error { return v.check(long) })
-		cancel()
-		if err != nil && ctx.Err() == nil {
-			r.results.violate(targetRule, "volume %s cannot be read back: %v", v.name, err)
-		}
+	}
+}
+
+// readVolume checks that every acknowledged write to a volume can be read.
+func (r *run) readVolume(ctx context.Context, v *volume, read reader) {
+	long, cancel := context.WithTimeout(ctx, settleTime) // a large file may take longer than one attempt of retry
+	defer cancel()
+	if err := retry(long, settleTime, func(context.Context) error { return v.check(long, read) }); err != nil && ctx.Err() == nil {
+		r.results.violate(targetRule, "volume %s cannot be read back: %v", v.name, err)
 	}
 }
 
@@ -222,8 +263,6 @@ func copied(volumes []api.VolumeView, masters int) error {
 	return nil
 }
 
-const unnoticedRule = "faults of masters cause no I/O error and no restart of an app"
-
 // singleMasters are the targets that name one master, the same one each time they are resolved.
 var singleMasters = []string{"leader", "vip", "volume"}
 
@@ -264,7 +303,7 @@ func (r *run) watchVolumes(ctx context.Context, sc Scenario) (verify func()) {
 	}
 	return func() {
 		violate(targetRule, r.load.writers.awaitWrites(ctx))
-		r.load.checkNoticed(sc)
+		r.load.checkNoticed(sc.Name, r.harm)
 		if steady {
 			if after := r.tasks(ctx); !onlyLostWithMasters(r.cluster, before, after) {
 				violate(unnoticedRule, fmt.Errorf("tasks were replaced: before %v, after %v", before, after))
@@ -281,21 +320,4 @@ func onlyLostWithMasters(cluster vagrant.Cluster, before, after []string) bool {
 		m, _ := cluster.Machine(name)
 		return !m.Master() && !slices.Contains(after, task)
 	})
-}
-
-// checkNoticed checks the errors and restarts of writers since the last call.
-func (l *load) checkNoticed(sc Scenario) {
-	for _, w := range l.writers {
-		n := w.swapNoticed()
-		if !sc.onlyMasters() || w.onMaster && !sc.replacesMasters() {
-			continue // a host that is down or unreachable may lose its tasks and volumes
-		}
-		l.results.check(unnoticedRule, 1)
-		if n.errors > 0 {
-			l.results.violate(unnoticedRule, "%s: %d errors of client %q: %s", sc.Name, n.errors, w.client, n.first)
-		}
-		if n.restarts > 0 {
-			l.results.violate(unnoticedRule, "%s: the app of client %q was restarted", sc.Name, w.client)
-		}
-	}
 }

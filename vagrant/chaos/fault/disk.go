@@ -15,6 +15,8 @@ func (m Machine) disk(active []Fault) error {
 			b = lyingfs.Behaviour{Full: true, Until: f.Until}
 		case HungDisk:
 			b = lyingfs.Behaviour{Hung: true, Until: f.Until}
+		case BadDisk:
+			b = lyingfs.Behaviour{Bad: true, Until: f.Until}
 		case SlowDisk:
 			b = lyingfs.Behaviour{Fsync: f.Delay, Write: f.Delay / 10, Until: f.Until}
 		}

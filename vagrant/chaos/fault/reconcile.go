@@ -95,7 +95,7 @@ func (m Machine) hits(f Fault) uint64 {
 		return m.drops()
 	case SlowLink:
 		return m.drops() + m.queued()
-	case FullDisk, SlowDisk, HungDisk:
+	case FullDisk, SlowDisk, HungDisk, BadDisk:
 		return m.diskHits()
 	case Pause:
 		return uint64(len(stopped(f.Service)))

@@ -23,6 +23,7 @@ const (
 	FullDisk = "fulldisk"
 	SlowDisk = "slowdisk" // Delay for each fsync
 	HungDisk = "hungdisk"
+	BadDisk  = "baddisk"   // reads, writes and syncs fail with EIO
 	Clock    = "clock"     // Offset from the real time, in the test build
 	Address  = "readdress" // Move: the machine's address changes
 	Busy     = "busy"      // Count processes run busy loops
@@ -165,7 +166,7 @@ func (f Fault) check(now time.Time) error {
 		if f.Delay <= 0 || f.Delay > time.Minute {
 			return fmt.Errorf("a delay of %s: more than 0 and at most a minute is possible", f.Delay)
 		}
-	case FullDisk, HungDisk:
+	case FullDisk, HungDisk, BadDisk:
 	case Address:
 		return f.Move.check()
 	case Busy:

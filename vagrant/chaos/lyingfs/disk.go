@@ -1,4 +1,4 @@
-// Package lyingfs is a file system for tests that behaves like a full, slow or hung
+// Package lyingfs is a file system for tests that behaves like a full, slow, hung or failing
 // disk on request. It is a FUSE file system on top of a directory. If the process that
 // serves it ends, all access fails.
 //
@@ -21,6 +21,7 @@ type Behaviour struct {
 	Write time.Duration `json:"write_ns,omitempty"` // added to each write
 	Full  bool          `json:"full,omitempty"`     // no space for new data
 	Hung  bool          `json:"hung,omitempty"`     // changes, and reads that are not cached, wait
+	Bad   bool          `json:"bad,omitempty"`      // writes, syncs, and reads that are not cached, fail with EIO
 	Until time.Time     `json:"until,omitzero"`     // end of the faults; zero: until the next Set
 }
 
@@ -52,7 +53,7 @@ func (d *disk) now() Behaviour {
 }
 
 // write is called before every operation that needs space. It applies the delay and
-// returns the error for a full disk.
+// returns the error of a full or bad disk.
 func (d *disk) write() syscall.Errno {
 	b := d.hang()
 	if b.Full {
@@ -60,13 +61,26 @@ func (d *disk) write() syscall.Errno {
 		return syscall.ENOSPC
 	}
 	d.delay(b.Write)
-	return 0
+	return d.fail(b)
 }
 
 // sync is called before every fsync.
-func (d *disk) sync() {
+func (d *disk) sync() syscall.Errno {
 	b := d.hang()
 	d.delay(b.Fsync)
+	return d.fail(b)
+}
+
+// read is called before every read.
+func (d *disk) read() syscall.Errno { return d.fail(d.hang()) }
+
+// fail returns the error of a bad disk.
+func (d *disk) fail(b Behaviour) syscall.Errno {
+	if !b.Bad {
+		return 0
+	}
+	d.hits.Add(1)
+	return syscall.EIO
 }
 
 // change is called before changes of names or attributes, which need no space.

@@ -79,6 +79,20 @@ func TestDisk(t *testing.T) {
 		t.Errorf("a full disk reads %q, %v", text, err)
 	}
 
+	set(t, address, Behaviour{Bad: true})
+	f, err := os.OpenFile(path, os.O_RDWR|syscall.O_DIRECT, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, read := f.Read(make([]byte, 4096))
+	_, written := f.Write(make([]byte, 4096))
+	for i, err := range []error{read, written, f.Sync()} {
+		if !errors.Is(err, syscall.EIO) {
+			t.Errorf("call %d to a bad disk: %v", i, err)
+		}
+	}
+	f.Close()
+
 	const delay = 150 * time.Millisecond
 	set(t, address, Behaviour{Fsync: delay})
 	began := time.Now()

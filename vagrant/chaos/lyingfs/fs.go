@@ -125,7 +125,9 @@ type dir struct {
 }
 
 func (d *dir) Fsyncdir(ctx context.Context, flags uint32) syscall.Errno {
-	d.disk.sync()
+	if errno := d.disk.sync(); errno != 0 {
+		return errno
+	}
 	return d.directory.Fsyncdir(ctx, flags)
 }
 
@@ -160,7 +162,9 @@ func (n *node) file(fh fs.FileHandle) fs.FileHandle {
 
 // Read is called only for data that is not in the page cache.
 func (f *file) Read(ctx context.Context, dest []byte, off int64) (fuse.ReadResult, syscall.Errno) {
-	f.disk.hang()
+	if errno := f.disk.read(); errno != 0 {
+		return nil, errno
+	}
 	return f.fileHandle.Read(ctx, dest, off)
 }
 
@@ -179,6 +183,8 @@ func (f *file) Allocate(ctx context.Context, off, size uint64, mode uint32) sysc
 }
 
 func (f *file) Fsync(ctx context.Context, flags uint32) syscall.Errno {
-	f.disk.sync()
+	if errno := f.disk.sync(); errno != 0 {
+		return errno
+	}
 	return f.fileHandle.Fsync(ctx, flags)
 }

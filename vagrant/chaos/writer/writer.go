@@ -1,8 +1,9 @@
 // Package writer is the app through which package chaos writes to volumes. It runs in
 // a container, and takes requests on a unix socket:
 //
-//	PUT /FILE?at=OFFSET   locks that range, writes the body, calls fsync and unlocks
-//	DELETE /FILE          closes and removes the file
+//	PUT /FILE?at=OFFSET          locks that range, writes the body, calls fsync and unlocks
+//	GET /FILE?at=OFFSET&size=N   locks that range, reads it and unlocks
+//	DELETE /FILE                 closes and removes the file
 //
 // Files stay open between requests, like those of a database. The status 500 says that
 // a system call has failed.
@@ -69,13 +70,22 @@ func (w *writer) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 	path := filepath.Join(w.root, filepath.Clean("/"+r.URL.Path))
 	data, err := io.ReadAll(http.MaxBytesReader(out, r.Body, maxBody))
 	at, bad := strconv.ParseInt(r.URL.Query().Get("at"), 10, 64)
+	size, _ := strconv.Atoi(r.URL.Query().Get("size"))
 	switch {
 	case r.Method == http.MethodDelete:
 		err = w.remove(path)
 	case r.Method == http.MethodPut && err == nil && bad == nil:
-		err = w.write(path, data, at)
+		err = w.locked(path, unix.F_WRLCK, at, len(data), func(f *os.File) error { return commit(f, data, at) })
+	case r.Method == http.MethodGet && bad == nil && size > 0 && size <= maxBody:
+		err = w.locked(path, unix.F_RDLCK, at, size, func(f *os.File) (err error) {
+			data, err = io.ReadAll(io.NewSectionReader(f, at, int64(size)))
+			return err
+		})
+		if err == nil {
+			_, _ = out.Write(data) // the client has gone
+		}
 	default:
-		http.Error(out, "the requests are PUT /FILE?at=OFFSET and DELETE /FILE", http.StatusBadRequest)
+		http.Error(out, "the requests are PUT /FILE?at=OFFSET, GET /FILE?at=OFFSET&size=N and DELETE /FILE", http.StatusBadRequest)
 		return
 	}
 	if err != nil {
@@ -83,35 +93,35 @@ func (w *writer) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// write closes the file after an error, so that the next request opens it again.
-func (w *writer) write(path string, data []byte, at int64) (err error) {
+// locked uses a file under a lock. Unlike a write, that waits for the grace period of a server. After an error the file
+// is closed with its lock, and the next request opens it again.
+func (w *writer) locked(path string, kind int16, at int64, size int, use func(*os.File) error) (err error) {
 	f := w.take(path)
 	if f == nil {
-		if f, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o644); err != nil {
+		if f, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644); err != nil {
 			return err
 		}
 	}
-	if err = commit(f, data, at); err != nil || !w.keep(path, f) {
+	lock := func(kind int16) error {
+		return os.NewSyscallError("fcntl", unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLKW, &unix.Flock_t{Type: kind, Start: at, Len: int64(size)}))
+	}
+	if err = lock(kind); err == nil {
+		err = use(f)
+	}
+	if err == nil {
+		err = lock(unix.F_UNLCK)
+	}
+	if err != nil || !w.keep(path, f) {
 		return errors.Join(err, f.Close())
 	}
 	return nil
 }
 
-// commit writes under a lock, which it keeps after an error. Unlike a write, that waits for the grace period of a server.
 func commit(f *os.File, data []byte, at int64) error {
-	lock := func(kind int16) error {
-		return os.NewSyscallError("fcntl", unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLKW, &unix.Flock_t{Type: kind, Start: at, Len: int64(len(data))}))
-	}
-	if err := lock(unix.F_WRLCK); err != nil {
-		return err
-	}
 	if _, err := f.WriteAt(data, at); err != nil {
 		return err
 	}
-	if err := f.Sync(); err != nil {
-		return err
-	}
-	return lock(unix.F_UNLCK)
+	return f.Sync()
 }
 
 func (w *writer) remove(path string) (err error) {
