@@ -20,14 +20,11 @@ func Admit(s *state.Snapshot, spec *model.AppSpec) error {
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(admitName(s, spec.ID), admitSecrets(s, env.Name, spec), AdmitOutside(s, spec)); err != nil {
+	if err := cmp.Or(admitName(s, spec.ID), admitSecrets(s, env.Name, spec), AdmitOutside(s, spec), admitLocal(s, spec)); err != nil {
 		return err
 	}
 	if spec.Instances == 0 {
 		return nil
-	}
-	if err := admitLocal(s, spec); err != nil {
-		return err
 	}
 	pending := hypothetical(spec, env)
 	if e := cmp.Or(Explain(pending, emptyAgents(s), time.Time{}), explainPinned(s, pending[0])); e != nil {

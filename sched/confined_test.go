@@ -185,6 +185,20 @@ func TestReaderDoesNotCreateALocalVolume(t *testing.T) {
 	}
 }
 
+// Scaling up later does not look at the volume.
+func TestLocalVolumeStaysLocalWithoutInstances(t *testing.T) {
+	c := commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Level: command.Speaks}, Environments: []model.Environment{{Name: "test"}}},
+		&command.PutVolume{Volume: model.Volume{Name: "db", Primary: "id-ms1", Local: true}})
+	for m, want := range map[model.VolumeMount]model.Code{{Local: true}: "", {}: model.CodeConflict, {Local: true, Size: 50}: model.CodeConflict} {
+		m.Name, m.Path = "db", "/data"
+		spec := model.AppSpec{ID: "/test/db", Image: "db", Volumes: []model.VolumeMount{m}}
+		if err := Admit(c.Store.Snapshot(), &spec); (err == nil) != (want == "") || err != nil && model.CodeOf(err) != want {
+			t.Errorf("%+v: %v", m, err)
+		}
+	}
+}
+
 // The data is intact, so nobody must be advised to delete it.
 func TestLocalVolumeOnAMasterWithoutApps(t *testing.T) {
 	c := commandtest.New()
@@ -194,6 +208,18 @@ func TestLocalVolumeOnAMasterWithoutApps(t *testing.T) {
 	tasks[0].mount(c.Store.Snapshot(), func() map[string][]model.Claim { return nil })
 	if got := fmt.Sprintf("%+v", Explain(tasks, []Offer{agent("a", 9)}, now)); !strings.Contains(got, "on mm1: appliance set --role master,agent") || strings.Contains(got, "removed") {
 		t.Error(got)
+	}
+}
+
+func TestLocalVolumeOnANodeWhoseServiceIsStopped(t *testing.T) {
+	c := commandtest.New()
+	c.Must(&command.InitCluster{Cluster: model.Cluster{ID: "c", Level: command.Speaks}, Environments: []model.Environment{{Name: "test"}}},
+		&command.RegisterNode{Node: model.Node{ID: "id-ms1", Name: "ms1", Role: model.RoleAgent, Status: model.NodeReady, Level: command.Speaks}},
+		&command.PutVolume{Volume: model.Volume{Name: "db", Primary: "id-ms1", Local: true}}, &command.SayGoodbye{Node: "id-ms1", At: now})
+	tasks := queue(model.AppSpec{Volumes: []model.VolumeMount{{Name: "db", Local: true}}}, 1)
+	tasks[0].mount(c.Store.Snapshot(), func() map[string][]model.Claim { return nil })
+	if e := Explain(tasks, Allocate(c.Store.Snapshot(), now), now); e == nil || e.Cause != "volume db is on the disk of ms1, which is stopped" {
+		t.Errorf("%+v", e)
 	}
 }
 

@@ -131,7 +131,7 @@ func (m *matcher) adviseLocal() (cause, fix string) {
 			return m.whereIs(v), "let it run apps again; on " + m.Idle + ": appliance set --role master,agent"
 		case o == nil || o.Node.Status == model.NodeLeft:
 			return m.whereIs(v), empty
-		case o.Node.Status != model.NodeReady:
+		case absence(o.Node) != "":
 			return m.whereIs(v), "bring that node back; if its disk is lost: appliance nodes rm " + o.Node.Name + "; then " + empty
 		case o.Node.Drain:
 			return m.whereIs(v), "end the drain: appliance drain " + o.Node.Name + " --off"

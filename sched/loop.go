@@ -248,6 +248,7 @@ func (t *term) step(ctx context.Context, snap *state.Snapshot, app *model.App, t
 		App: app, Deployment: d, Tasks: tasks, Now: now, Since: t.started, NewID: t.NewID,
 		Release: releases(snap, app.ID), Ran: func(release uint64) int { return command.Ran(snap, app.ID, release) }, Numbered: command.ClusterLevel(snap) >= command.LevelOneWriter,
 		Node:   func(id string) *model.Node { return state.Nodes.Get(snap, id) },
+		Local:  func(volume string) bool { return state.IsLocal(snap, volume) },
 		Silent: t.silent, Overloaded: t.Overloaded,
 		ReplaceAt: func(task *model.Task) time.Time {
 			return t.moves.replaceAt(task, state.Nodes.Get(snap, task.Node), now)

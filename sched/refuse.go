@@ -33,8 +33,8 @@ func (m *matcher) refuse(o *Offer) model.Refusal {
 		return no(model.RefusedEnvironment, "environment %s does not exist", m.App.Env)
 	case !m.Env.Selects(n):
 		return no(model.RefusedEnvironment, "environment %s needs %s, the node has %s", m.Env.Name, pairs(m.Env.Selector, nil), pairs(m.Env.Selector, n.Attributes))
-	case n.Status != model.NodeReady:
-		return no(model.RefusedStatus, "the node is %s", n.Status)
+	case absence(n) != "":
+		return no(model.RefusedStatus, "the node is %s", absence(n))
 	case n.Drain:
 		return no(model.RefusedStatus, "the node is draining")
 	}
@@ -68,6 +68,17 @@ func (m *matcher) refuse(o *Offer) model.Refusal {
 	return model.Refusal{}
 }
 
+// absence returns the status of a node that is not there to start tasks, "" for one that is.
+func absence(n *model.Node) string {
+	switch {
+	case n.Status != model.NodeReady:
+		return string(n.Status)
+	case !n.AwayAt.IsZero():
+		return "stopped"
+	}
+	return ""
+}
+
 // whereIs describes the place of a local volume.
 func (m *matcher) whereIs(v *model.Volume) string {
 	return "volume " + v.Name + " is on the disk of " + m.describe(v.Primary)
@@ -81,8 +92,8 @@ func (m *matcher) describe(node string) string {
 		return m.Idle + ", which runs no apps"
 	case o == nil || o.Node.Status == model.NodeLeft:
 		return "a node that was removed"
-	case o.Node.Status != model.NodeReady:
-		return fmt.Sprintf("%s, which is %s", o.Node.Name, o.Node.Status)
+	case absence(o.Node) != "":
+		return o.Node.Name + ", which is " + absence(o.Node)
 	case o.Node.Drain:
 		return o.Node.Name + ", which is draining"
 	}

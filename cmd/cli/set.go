@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"appliance/cmd/cli/ui"
@@ -23,7 +24,7 @@ running node restarts with the new settings; a stopped one uses them when it is
 started.
 
 --role master,agent lets a master run apps, too. With --role master its apps move
-to other nodes.
+to other nodes; instances with a local volume stop.
 
 --https=false leaves port 443 of this machine to another program. To leave it both
 80 and 443: appliance nodes set NAME --ingress=false
@@ -54,6 +55,10 @@ masters' network. With --vip none they share no address any more.`,
 			if err := cmp.Or(a.onlyHere(cmd), config.NeedRoot()); err != nil {
 				return err
 			}
+			var local []api.VolumeView
+			if ch.Role == string(model.RoleMaster) {
+				local = a.localVolumes(cmd.Context()) // while the node answers
+			}
 			c, runs, err := config.Set(data, config.DefaultRun, ch)
 			if err != nil {
 				return err
@@ -66,6 +71,11 @@ masters' network. With --vip none they share no address any more.`,
 			}{c.Name, c.Advertise, c.Masters, runs}
 			return a.show(out, func(p *ui.Printer) {
 				p.Line("%s is at %s", c.Name, c.Advertise)
+				for _, v := range local {
+					if v.Primary == c.ID {
+						p.Line("instances that mount %s cannot move, since it is on this disk: they wait until: appliance set --role %s", v.Name, config.MasterAndAgent)
+					}
+				}
 				if runs {
 					p.Line("the node restarts with the new settings; see: appliance status")
 				} else {
@@ -81,6 +91,16 @@ masters' network. With --vip none they share no address any more.`,
 	cmd.Flags().StringVar(&data, "data", config.DefaultData, "data directory")
 	_ = cmd.Flags().MarkHidden("data")
 	return cmd
+}
+
+// localVolumes returns those of all nodes, or none if this one does not answer.
+func (a *app) localVolumes(ctx context.Context) (list []api.VolumeView) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	if c, err := a.client(); err != nil || c.Get(ctx, "/volumes?stale", &list) != nil {
+		return nil
+	}
+	return slices.DeleteFunc(list, func(v api.VolumeView) bool { return !v.Local })
 }
 
 // vipTime is how long a master may take to hold a new virtual address. It needs a second.

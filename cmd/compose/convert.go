@@ -204,6 +204,7 @@ func Convert(l *Loaded, m Machine) (*Project, error) {
 	for i := range c.out.Services {
 		c.share(&c.out.Services[i])
 	}
+	c.pinBesideLocalVolumes()
 	if c.separated() {
 		c.warn("", "networks do not separate services here: every app can reach every other one")
 	}

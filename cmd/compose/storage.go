@@ -273,6 +273,28 @@ func (c *converter) share(s *Service) {
 	}
 }
 
+// pinBesideLocalVolumes gives services the node of another with which they share a local volume, if that has one. Otherwise
+// the first to start could create the volume on another node.
+func (c *converter) pinBesideLocalVolumes() {
+	all := c.out.Services
+	for changed := true; changed; {
+		changed = false
+		for i := range all {
+			spec := &all[i].Spec
+			j := slices.IndexFunc(all, func(o Service) bool { return o.Spec.PinnedTo() != "" && shareLocalVolume(spec, &o.Spec) })
+			if j >= 0 && spec.PinnedTo() == "" {
+				spec.Constraints, changed = append(spec.Constraints, model.Pin(all[j].Spec.PinnedTo())), true
+			}
+		}
+	}
+}
+
+func shareLocalVolume(a, b *model.AppSpec) bool {
+	return slices.ContainsFunc(a.Volumes, func(m model.VolumeMount) bool {
+		return m.Local && !m.PerInstance() && slices.ContainsFunc(b.Volumes, func(o model.VolumeMount) bool { return o.Name == m.Name })
+	})
+}
+
 // anonymous warns of a volume without a name. It gets no mount, which would hide the image's files.
 func (c *converter) anonymous(s *types.ServiceConfig, v types.ServiceVolumeConfig) {
 	dir, outer := path.Clean(v.Target), ""

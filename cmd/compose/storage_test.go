@@ -263,6 +263,24 @@ func TestExtensionIsNotIgnoredInSilence(t *testing.T) {
 	}
 }
 
+func TestServicesWithALocalVolumeShareTheirNode(t *testing.T) {
+	dir := write(t, "compose.yaml", `{services: {
+  a: {image: x, volumes: ["logs:/logs:ro"]},
+  db: {image: x, volumes: ["data:/data", "logs:/logs", "files:/files"]},
+  dump: {image: x, volumes: ["data:/data:ro", "./dumps:/dumps"]},
+  web: {image: x, volumes: ["files:/files:ro"]}},
+volumes: {data: {x-appliance: {local: true}}, logs: {x-appliance: {local: true}}, files: {}}}`)
+	p, err := Convert(load(t, dir, "compose.yaml"), here)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, s := range p.Services {
+		if node := s.Spec.PinnedTo(); (node == here.Node) != (s.Name != "web") {
+			t.Errorf("%s runs on %q", s.Name, node)
+		}
+	}
+}
+
 // As a decimal number it would be 03361, and the app could not use the directory.
 func TestTmpfsModeWithoutItsZero(t *testing.T) {
 	services, _ := convert(t, "services: {web: {image: x, volumes: [{type: tmpfs, target: /t, tmpfs: {mode: 1777}}]}}")

@@ -30,7 +30,7 @@ func (s *Server) drain(ctx context.Context, req *DrainRequest) (any, error) {
 	}
 	_, err = command.Do(ctx, s.Proposer, &command.SetNodeDrain{Node: n.ID, Drain: req.Drain, At: time.Now().UTC()})
 	out, snap := DrainedNode{Node: n}, s.Store.Snapshot()
-	local := func(c model.Claim) bool { v := state.Volumes.Get(snap, c.Volume); return v != nil && v.Local }
+	local := func(c model.Claim) bool { return state.IsLocal(snap, c.Volume) }
 	for t := range state.Tasks.By(snap, "node", n.ID) {
 		if req.Drain && t.Live() && slices.ContainsFunc(command.Claims(snap, t), local) {
 			out.Bound = append(out.Bound, t.App)

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"appliance/raft/command"
 	"appliance/raft/model"
 	"appliance/raft/state"
 	"appliance/sched"
@@ -74,7 +75,8 @@ func (s *Server) silentNodes(snap *state.Snapshot, a *model.App) (names []string
 // any output.
 func explain(snap *state.Snapshot, a *model.App, now time.Time) *Why {
 	out := &Why{App: a.ID, Waiting: named(snap, state.Waiting.Get(snap, a.ID)), FailedDeployment: failedDeployment(snap, a)}
-	ready, completed, unreachable := 0, 0, 0
+	ready, completed := 0, 0
+	var unreachable []*model.Task
 	var failed, unchecked *model.Task
 	for t := range state.Tasks.By(snap, "app", a.ID) {
 		v := taskView(snap, t)
@@ -85,7 +87,7 @@ func explain(snap *state.Snapshot, a *model.App, now time.Time) *Why {
 			completed++
 		}
 		if t.Unreachable() {
-			unreachable++
+			unreachable = append(unreachable, t)
 		}
 		if t.Status.State == model.TaskRunning && !v.Ready && !t.Stop && t.Release == a.Release {
 			unchecked = t
@@ -130,10 +132,8 @@ func explain(snap *state.Snapshot, a *model.App, now time.Time) *Why {
 			out.Fix = "correct the error that its output shows, and deploy again"
 		}
 		out.Next = "appliance logs " + failed.ID + " --stderr"
-	case unreachable > 0:
-		out.Summary = fmt.Sprintf("%s: %d cannot be reached, because their nodes do not answer", counted, unreachable)
-		out.Fix = "find out what is wrong with the nodes; instances that may still run are replaced slowly, a tenth of all per minute"
-		out.Next = "appliance doctor"
+	case len(unreachable) > 0:
+		out.noAnswer(snap, counted, unreachable)
 	case unchecked != nil:
 		out.Summary = fmt.Sprintf("%s: %s runs, but has not passed its health checks yet", counted, unchecked.ID)
 		out.Next = "appliance logs " + unchecked.ID
@@ -142,6 +142,22 @@ func explain(snap *state.Snapshot, a *model.App, now time.Time) *Why {
 		out.Next = "appliance ps --app " + a.ID
 	}
 	return out
+}
+
+func (w *Why) noAnswer(snap *state.Snapshot, counted string, unreachable []*model.Task) {
+	w.Fix, w.Next = "find out what is wrong with the nodes; instances that may still run are replaced slowly, a tenth of all per minute", "appliance doctor"
+	var nodes []string
+	for _, t := range unreachable {
+		node := state.NodeName(snap, t.Node)
+		nodes = append(nodes, node)
+		for _, c := range command.Claims(snap, t) {
+			if state.IsLocal(snap, c.Volume) {
+				w.Fix = fmt.Sprintf("bring %s back: volume %s is on its disk, so that instance cannot run elsewhere", node, c.Volume)
+			}
+		}
+	}
+	slices.Sort(nodes)
+	w.Summary = fmt.Sprintf("%s: %d cannot be reached, because there is no answer from %s", counted, len(unreachable), strings.Join(slices.Compact(nodes), ", "))
 }
 
 func waitsForNFS(t TaskView) bool { return t.Status.Reason == model.ReasonNFSAway && !t.Unreachable() }

@@ -57,7 +57,7 @@ func TestWhyOfAReadyInstanceWithoutItsNFSServer(t *testing.T) {
 	}
 	raiseLevel(h)
 	h.Must(&command.SetNodeStatus{Node: "id-ms1", Status: model.NodeDown, At: time.Now()})
-	if h.call(t, "GET", "/why?app=/test/web", "", &w); !strings.Contains(w.Summary, "1 cannot be reached") {
+	if h.call(t, "GET", "/why?app=/test/web", "", &w); !strings.Contains(w.Summary, "1 cannot be reached, because there is no answer from ms1") {
 		t.Errorf("after the loss of its node: %+v", w)
 	}
 }
@@ -166,6 +166,19 @@ func TestWhyWithUnreachableInstances(t *testing.T) {
 	var w api.Why
 	h.call(t, "GET", "/why?app=/test/web", "", &w)
 	if w.Healthy || !strings.Contains(w.Summary, "0 of 1 instances are ready: 1 cannot be reached") || w.Next != "appliance doctor" {
+		t.Errorf("%+v", w)
+	}
+}
+
+// No replacement waits for a node yet, or ever.
+func TestWhyOfAnUnreachableInstanceWithALocalVolume(t *testing.T) {
+	h := newFixture(t)
+	raiseLevel(h)
+	h.call(t, "POST", "/deploy", `{"app": "web", "env": "test", "spec": {"volumes": [{"name": "db", "path": "/db", "local": true}]}}`, nil)
+	h.Run("db.1", "/test/web", "ms1")
+	h.Must(&command.SetNodeStatus{Node: "id-ms1", Status: model.NodeDown, At: time.Now()})
+	var w api.Why
+	if h.call(t, "GET", "/why?app=/test/web", "", &w); !strings.HasPrefix(w.Fix, "bring ms1 back: volume db is on its disk") {
 		t.Errorf("%+v", w)
 	}
 }

@@ -45,3 +45,9 @@ func NodeName(s *Snapshot, id string) string {
 	}
 	return id
 }
+
+// IsLocal reports whether a volume of that name exists, and is on the disk of one node.
+func IsLocal(s *Snapshot, volume string) bool {
+	v := Volumes.Get(s, volume)
+	return v != nil && v.Local
+}

@@ -24,6 +24,7 @@ type Input struct {
 	Deployment *model.Deployment                   // the running one, or nil
 	Tasks      []*model.Task                       // all of the app, ended ones too
 	Node       func(id string) *model.Node         // nil if unknown
+	Local      func(volume string) bool            // reports whether it is on the disk of one node; nil: none is
 	Now        time.Time
 	Since      time.Time     // when this leader was elected, by the clock of Now
 	NewID      func() string // returns short unique ids

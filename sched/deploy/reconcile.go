@@ -94,6 +94,11 @@ func (s *survey) retire(missing, room int, keep bool, spare *int, stop func(*mod
 			why = whyDrained
 		}
 		switch {
+		case t.Release == s.App.Release && s.cannotMove(t):
+			if s.isReady(t) {
+				*spare--
+			}
+			stop(t, why)
 		case s.isReady(t):
 			if *spare > 0 && !(keep && t.Release != s.App.Release) {
 				*spare--

@@ -106,6 +106,7 @@ func (w *world) input() Input {
 	for t := range state.Tasks.By(s, "waiting", "yes") {
 		in.Waiting = &model.Waiting{App: t.App, Refusals: w.refusals}
 	}
+	in.Local = func(volume string) bool { return volume == "local" }
 	in.Silent = func(node string) bool { return node == w.silent }
 	in.Busy = func() bool { return w.busy }
 	in.Project = func() bool { return w.project }
@@ -135,6 +136,11 @@ func (w *world) verify(c command.Command, before, seen *survey) {
 	case *command.StopTasks:
 		if seen.mustFreeVolume(seen.missingNumbers(seen.App.Instances - len(seen.target))) {
 			minHealthy = min(minHealthy, seen.serving-1) // one stops for its volume
+		}
+		for _, t := range seen.outdated {
+			if seen.cannotMove(t) {
+				minHealthy-- // it stops with its node
+			}
 		}
 		if after.serving < before.serving && after.serving < minHealthy {
 			w.t.Fatalf("stopped healthy tasks: %d were left of %d that must stay", after.serving, minHealthy)

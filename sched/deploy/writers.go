@@ -34,6 +34,13 @@ func (s *survey) writesAlone(t *model.Task) bool {
 	return slices.ContainsFunc(s.claimsOf(t), func(c model.Claim) bool { return c.OneWriter })
 }
 
+// cannotMove reports whether no successor could run beside a task on a draining node, and mustFreeVolume does not
+// stop it either: it shares a local volume, or reads one.
+func (s *survey) cannotMove(t *model.Task) bool {
+	return s.Local != nil && s.onDrainingNode(t) && !s.writesAlone(t) &&
+		slices.ContainsFunc(s.claimsOf(t), func(c model.Claim) bool { return s.Local(c.Volume) })
+}
+
 // blocked reports whether an instance of the desired release cannot start yet,
 // because a live task still writes to its volume.
 func (s *survey) blocked(number int) bool {
@@ -70,9 +77,9 @@ func (s *survey) missingNumbers(missing int) (numbers []int, waiting int) {
 }
 
 // outdateHighNumbers keeps instances with numbers beyond the desired count from standing in for a missing one. Their
-// successors would get the lower number, and so another volume. Only a deployment changes the count.
+// successors would get the lower number, and so another volume. They may outlast a deployment that has failed.
 func (s *survey) outdateHighNumbers() {
-	if !s.running() || !s.Numbered || s.spec.Once || !s.perInstance() {
+	if !s.Numbered || s.spec.Once || !s.perInstance() {
 		return
 	}
 	var low, high []*model.Task

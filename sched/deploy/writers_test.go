@@ -257,3 +257,52 @@ func TestInstanceThatComesBackNeedsNoReplacement(t *testing.T) {
 		}
 	}
 }
+
+// The instance with the highest number stays, since another is missing. It must not count for one that fails later.
+func TestFailedScalingKeepsTheLowestNumbers(t *testing.T) {
+	w := newWorld(t, 3)
+	w.deploy(database("data-{instance}"), 3)
+	w.converge(all)
+	tasks := highestFirst(w.count().target)
+	w.observe(tasks[2], failed)
+	w.places = 2
+	w.scale(2)
+	run := func() {
+		for range 100 {
+			w.settle()
+			w.place()
+			w.agents(all)
+			w.now = w.now.Add(10 * time.Second)
+		}
+	}
+	if run(); w.count().running() {
+		t.Fatal("the deployment has not ended")
+	}
+	w.observe(tasks[1], failed)
+	w.places = 0
+	run()
+	if got := highestFirst(w.count().target); len(got) != 2 || got[0].Instance != 1 || got[1].Instance != 0 {
+		t.Errorf("%d instances, the highest has number %d", len(got), got[0].Instance)
+	}
+}
+
+func TestDrainStopsAllWhoUseALocalVolume(t *testing.T) {
+	for name, tt := range map[string]struct {
+		mount model.VolumeMount
+		stops int
+	}{
+		"a writer":                   {model.VolumeMount{Name: "local", Shared: true}, 1},
+		"a reader":                   {model.VolumeMount{Name: "local", ReadOnly: true}, 1},
+		"a writer of another volume": {model.VolumeMount{Name: "other", Shared: true}, 0},
+	} {
+		w, spec := newWorld(t, 1), database("")
+		tt.mount.Path = "/data"
+		spec.Volumes[0] = tt.mount
+		w.deploy(spec, 1)
+		w.converge(all)
+		w.apply(&command.SetNodeDrain{Node: "n0", Drain: true, At: w.now})
+		if w.settle(); w.count().stopping != tt.stops {
+			t.Errorf("%s: %d are stopping", name, w.count().stopping)
+		}
+	}
+}
