@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -106,6 +107,10 @@ lost or leaves, run the command on another.`,
 			return model.Errorf(model.CodeInvalid, "these credentials cannot be used for later backups").Because("AWS_SESSION_TOKEN is set, and they expire").Try("use those of a user that may only use this bucket")
 		}
 		req.Keep, req.Existing = keep, isScheduled(where)
+		if err := a.checkKeep(cmd, req); err != nil {
+			return err
+		}
+		hadTimer := hasTimer()
 		first, err := a.backupNow(cmd, req) // before anything is written: the place and the password are right
 		if err != nil {
 			return err
@@ -113,15 +118,43 @@ lost or leaves, run the command on another.`,
 		if err := writeSchedule(cmd.Context(), req, at); err != nil {
 			return err
 		}
-		if _, err := a.expectBackups(cmd, every, req.Repository); err != nil {
+		was, err := a.expectBackups(cmd, every, req.Repository)
+		if err != nil {
 			return err
 		}
+		if was > 0 && !hadTimer {
+			fmt.Fprintln(a.errOut, "note: another master has had the schedule; if it is still there or returns, run appliance backup schedule --off on it, and then this command again")
+		}
 		err = a.show(scheduled{where, at, keep}, func(p *ui.Printer) {
-			p.Line("the next ones follow by themselves; see when: systemctl list-timers %s", backupUnit)
+			p.Line("the next ones follow by themselves, with --keep %d; see when: systemctl list-timers %s", keep, backupUnit)
 		})
 		return cmp.Or(err, incomplete(first))
 	}
 	return cmd
+}
+
+// checkKeep refuses to delete backups only because of the default of --keep: an earlier schedule may have had another number.
+func (a *app) checkKeep(cmd *cobra.Command, req api.BackupRequest) error {
+	if cmd.Flags().Changed("keep") {
+		return nil
+	}
+	var all []backup.Backup
+	if err := a.work(cmd, "/backups/list", req, &all); model.CodeOf(err) == model.CodeNotFound {
+		return nil // there is no repository yet
+	} else if err != nil {
+		return err
+	}
+	var st api.Status
+	c, err := a.client()
+	if err == nil {
+		err = c.Get(cmd.Context(), "/status", &st)
+	}
+	own := slices.DeleteFunc(all, func(b backup.Backup) bool { return b.ClusterID != st.ID })
+	if len(own) > req.Keep {
+		return model.Errorf(model.CodeConflict, "the schedule would delete backups at once").Because("this cluster has %d there, and only %d are kept by default", len(own), req.Keep).
+			Try("say how many to keep, such as --keep %d; 0 keeps all", len(own))
+	}
+	return err
 }
 
 // checkSchedule refuses what cannot be in a unit. It returns the longest time between two backups.
@@ -221,7 +254,7 @@ func (a *app) endSchedule(cmd *cobra.Command) error {
 		if err := removeTimer(cmd.Context(), backupSecret, backupEnv); err != nil {
 			return err
 		}
-		done = "no more backups are made; those that exist stay"
+		done = "this machine makes no more backups, and the doctor expects none; those that exist stay"
 	}
 	was, err := a.expectBackups(cmd, 0, "")
 	if err != nil {

@@ -271,12 +271,7 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 	b.scaledDown = scaledDown
 	if isFull(err) && !errors.Is(err, restic.ErrDamaged) && !errors.Is(err, restic.ErrNoLock) && keep > 0 { // or it would stay full
 		report("the disk is full: deleting old backups")
-		again, failed := restic.Open(ctx, storage, p.Password) // repo has pieces that were not stored
-		deleted := false
-		if failed == nil {
-			again.Owner = s.Node
-			deleted, failed = s.prune(ctx, again, "", keep, true)
-		}
+		deleted, failed := s.makeRoom(ctx, p, storage, "")
 		if deleted && failed == nil {
 			report("beginning again")
 			return s.create(ctx, p, storage, keep, report)
@@ -299,7 +294,10 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 		return b, nil
 	}
 	report("deleting old backups")
-	if _, err := s.prune(ctx, repo, b.ID, keep, false); err != nil {
+	if _, err = s.prune(ctx, repo, b.ID, keep, false); isFull(err) && !errors.Is(err, restic.ErrNoLock) { // or the next backup would fail
+		_, err = s.makeRoom(ctx, p, storage, b.ID)
+	}
+	if err != nil {
 		return b, p.storedBut(b, "old ones were not deleted", err)
 	}
 	return b, nil
@@ -349,6 +347,17 @@ func (s *Service) record(ctx context.Context, c *command.RecordBackup) {
 	}
 }
 
+// makeRoom is prune for a disk that has become full. It opens the repository again, since the attempt that has failed
+// leaves pieces in memory that were not stored.
+func (s *Service) makeRoom(ctx context.Context, p Place, storage restic.Storage, made string) (deleted bool, err error) {
+	repo, err := restic.Open(ctx, storage, p.Password)
+	if err != nil {
+		return false, err
+	}
+	repo.Owner = s.Node
+	return s.prune(ctx, repo, made, p.keep, true)
+}
+
 // prune deletes the backups of this cluster that are obsolete, and reports whether there were any. On a full disk it also
 // deletes what failed backups have left. made is the id of the backup that was just stored, if any.
 func (s *Service) prune(ctx context.Context, repo *restic.Repository, made string, keep int, full bool) (deleted bool, err error) {
@@ -372,14 +381,14 @@ func (s *Service) prune(ctx context.Context, repo *restic.Repository, made strin
 	return deleted, err
 }
 
-// obsolete returns the backups before the last keep. It always leaves the newest one that lacks nothing, for each volume
+// obsolete returns the backups before the last keep. It always leaves the newest one without flaws, the newest that lacks nothing, for each volume
 // that is damaged there the newest one with that volume intact, and for each part that the newest backup lacks or has
 // damaged the last one that has it: a hook that always fails makes all incomplete.
 func obsolete(all []restic.Snapshot, keep int) (old []restic.Snapshot) {
 	if len(all) <= keep {
 		return nil
 	}
-	needed := []int{lastComplete(all)}
+	needed := []int{lastComplete(all), newest(all, func(b Backup) bool { return b.Flaws() == "" })}
 	if i := needed[0]; i >= 0 {
 		for _, volume := range describe(all[i]).Damaged {
 			needed = append(needed, lastComplete(all, volume))

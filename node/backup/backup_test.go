@@ -439,6 +439,27 @@ func TestFullTargetDiskIsPruned(t *testing.T) {
 	}
 }
 
+// The new backup fits, but not a second time what it has in common with the old one.
+func TestDiskThatFillsWhileOldBackupsAreDeleted(t *testing.T) {
+	at := Place{Repository: needs.Disk(t, "12m"), Password: "correct horse"}
+	m := newMaster(t, "m")
+	add := func(name string, mib int) {
+		noise := make([]byte, mib<<20)
+		rand.Read(noise)
+		m.volume(t, name, string(noise))
+	}
+	add("goes", 4)
+	add("stays", 3)
+	m.create(t, at, 1)
+	m.Must(&command.DeleteVolume{Name: "goes"})
+	add("new", 3)
+	for range 2 {
+		if last := m.create(t, at, 1); !slices.Equal(m.listed(t, at), []string{last}) {
+			t.Fatal("there are", m.listed(t, at))
+		}
+	}
+}
+
 // Nothing is deleted without a lock, so --keep is no advice if not even that fits.
 func TestTargetDiskTooFullForALock(t *testing.T) {
 	at := Place{Repository: needs.Disk(t, "1m"), Password: "correct horse"}
@@ -642,6 +663,13 @@ func TestDamagedBackupsReplaceNoIntactOne(t *testing.T) {
 	}
 	if out, err := next.Restore(t.Context(), at, Selection{ID: wiki}, quiet); err != nil || !slices.Equal(out.Damaged, []string{"volumes/shop"}) || next.content(t, "wiki") != "text" {
 		t.Errorf("%+v %v", out, err)
+	}
+}
+
+func TestLastBackupWithoutFlawsStays(t *testing.T) {
+	all := []restic.Snapshot{{}, {}, {Tags: []string{damagedTag + "volumes/a"}}, {Tags: []string{damagedTag + "volumes/b"}}}
+	if old := obsolete(all, 1); len(old) != 1 {
+		t.Errorf("%d are deleted", len(old))
 	}
 }
 
