@@ -32,6 +32,9 @@ func (n *Node) watchAddress(ctx context.Context) error {
 		err = c.Follow()
 		n.followIngress(&c)
 		if c.Advertise != n.cfg.Advertise || c.Apps != n.cfg.Apps || c.Ingress != n.cfg.Ingress || c.NoHTTPS != n.cfg.NoHTTPS || !slices.Equal(c.Masters, n.cfg.Masters) {
+			if c.Advertise == n.cfg.Advertise { // else the others may be out of reach
+				n.goodbye()
+			}
 			return model.Errorf(model.CodeUnavailable, "this node restarts").
 				Because("its address has changed from %s to %s, or its role, ingress or list of masters has", n.cfg.Advertise, c.Advertise).
 				Try("wait until it is back")

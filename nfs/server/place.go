@@ -92,17 +92,20 @@ type Term struct {
 var ErrTermOver = errors.New("the volume has had another primary meanwhile")
 
 // Replay opens a volume that Lead shall serve, which takes long after a crash. It leaves errors and a damaged log to Lead.
-func (s *Server) Replay(name string) {
+// It reports whether it has opened the volume.
+func (s *Server) Replay(name string) bool {
 	s.mu.Lock()
 	p := s.place(name)
 	s.mu.Unlock()
 	if !p.use.TryLock() { // a primary may keep it for good
-		return
+		return false
 	}
 	defer p.use.Unlock()
-	if s.mayOpenCopy(name) == nil && p.copy.Open() == nil && store.CheckLog(filepath.Join(s.dir, name, "store")) == nil {
-		_, _ = p.copy.Position()
+	if s.mayOpenCopy(name) != nil || p.copy.Open() != nil || store.CheckLog(filepath.Join(s.dir, name, "store")) != nil {
+		return false
 	}
+	_, err := p.copy.Position()
+	return err == nil
 }
 
 // Lead serves a volume whose data this node has, and keeps copies of it on other nodes. If it serves the
@@ -260,6 +263,17 @@ func (s *Server) DisconnectFailed(complete func(name string) bool) {
 	defer s.mu.Unlock()
 	for name, p := range s.places {
 		if v := p.copy.Open(); p.conn != nil && (badDisk && complete(name) || v != nil && v.Err() != nil) {
+			p.conn.Close()
+		}
+	}
+}
+
+// DisconnectCopies ends the connections of all copies. Their primaries connect again.
+func (s *Server) DisconnectCopies() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range s.places {
+		if p.conn != nil {
 			p.conn.Close()
 		}
 	}

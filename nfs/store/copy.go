@@ -17,6 +17,11 @@ import (
 // records before them, because no two primaries use the same epoch.
 type Position struct{ LSN, Epoch uint64 }
 
+// After reports whether a log that ends at p is of a later epoch than one that ends at o, or of the same and longer.
+func (p Position) After(o Position) bool {
+	return p.Epoch > o.Epoch || p.Epoch == o.Epoch && p.LSN > o.LSN
+}
+
 // Position returns the end of the log.
 func (v *Volume) Position() Position {
 	v.mu.RLock()

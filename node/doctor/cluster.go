@@ -108,7 +108,7 @@ func checkMasters(s *Sample, _ Previous) []Finding {
 	case alive < need:
 		return []Finding{{Code: MastersAway, Severity: Error, hold: leaderHold,
 			What: fmt.Sprintf("%d of %d masters answer: no changes are possible", alive, total),
-			Why:  noAnswer(away) + "; running apps, DNS and ingress continue with the last known state",
+			Why:  noAnswer(away) + "; running apps, DNS and ingress continue with the last known state, but apps may wait for volumes that have a copy there",
 			Fix:  fmt.Sprintf("start masters until %d answer, on each: systemctl start appliance; if they are lost for ever, continue with one that is left: appliance recover --plan", need)}}
 	case s.Leader == "":
 		return []Finding{{Code: MastersAway, Severity: Error, hold: leaderHold, What: noLeader,

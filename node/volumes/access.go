@@ -79,8 +79,8 @@ func (v *Service) needsSync(peer, identity string) bool {
 	return !writer
 }
 
-// authorize admits a node to a volume that is served here if the node belongs
-// to the volume's environment and has a task that mounts the volume.
+// authorize admits a node to a volume that is served here if the node belongs to the volume's environment and has a task
+// that mounts the volume. A task of that environment shows that it did so at the placement: it stays when attributes change.
 func (v *Service) authorize(peer, identity string) error {
 	if v.needsSync(peer, identity) && !v.sync(context.Background()) {
 		return errors.New("this master cannot get the newest state to check access to the volume: try again in a moment")
@@ -90,11 +90,12 @@ func (v *Service) authorize(peer, identity string) error {
 	if vol == nil || n == nil {
 		return fmt.Errorf("%w: volume %s or node %s does not exist any more", rpc.ErrFenced, identity, peer)
 	}
-	if env := state.Environments.Get(snap, vol.Env); env != nil && !env.Selects(n) {
-		return fmt.Errorf("node %s is not in environment %s", n.Name, vol.Env)
-	}
 	if uses, _ := claimed(snap, identity, peer); !uses {
 		return fmt.Errorf("%w: no task on node %s mounts the volume", rpc.ErrFenced, n.Name)
+	}
+	placed := slices.ContainsFunc(claims(snap, identity, peer), func(c model.Claim) bool { return state.Tasks.Get(snap, c.Task).Env == vol.Env })
+	if env := state.Environments.Get(snap, vol.Env); env != nil && !env.Selects(n) && !placed {
+		return fmt.Errorf("node %s is not in environment %s", n.Name, vol.Env)
 	}
 	return nil
 }

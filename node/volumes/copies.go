@@ -22,6 +22,7 @@ import (
 	"appliance/nfs/store"
 	"appliance/raft/command"
 	"appliance/raft/model"
+	"appliance/raft/pki"
 	"appliance/raft/sleep"
 	"appliance/raft/state"
 	"appliance/raft/wire"
@@ -175,7 +176,7 @@ func (v *Service) replace(ctx context.Context, vol *model.Volume, why string) er
 					if v.warned.Store(vol.Identity(), vol.Epoch); warned != vol.Epoch {
 						v.Log.Warn("a master with a copy of a volume does not answer", "volume", vol.Name, "node", id, "err", err)
 					}
-				} else if best == nil || got.Epoch > at.Epoch || got.Epoch == at.Epoch && got.LSN > at.LSN {
+				} else if best == nil || got.After(at) {
 					best, at = []string{id}, got
 				} else if got == at {
 					best = append(best, id)
@@ -208,8 +209,9 @@ func (v *Service) move(ctx context.Context, c *command.MoveVolume) error {
 }
 
 var (
-	errReplaced = errors.New("another master serves the volume already")
-	errLeaving  = errors.New("this master stops")
+	errReplaced  = errors.New("another master serves the volume already")
+	errOtherNode = errors.New("another node has its address")
+	errLeaving   = errors.New("this master stops")
 )
 
 // position returns the end of the log of a master's copy, which does not change for a while then.
@@ -233,6 +235,9 @@ func (v *Service) position(ctx context.Context, snap *state.Snapshot, node strin
 		return at, err
 	}
 	defer resp.Body.Close()
+	if who, err := pki.IdentityOf(resp.TLS.PeerCertificates[0]); err != nil || who.ID != node {
+		return at, cmp.Or(err, errOtherNode)
+	}
 	if resp.StatusCode == http.StatusConflict {
 		return at, errReplaced
 	}
@@ -282,7 +287,7 @@ func (v *Service) ServeCopy(c net.Conn, p wire.Peer) {
 	if err != nil {
 		return
 	}
-	if v.server.DiskFault() != nil {
+	if v.server.DiskFault() != nil || v.resigning.Load() { // the only refusal after which the primary gives this copy up
 		_ = rpc.WriteHelloReply(c, rpc.ErrBadDisk)
 		return
 	}
@@ -335,7 +340,10 @@ func (v *Service) dialCopy(ctx context.Context, identity, node string) (net.Conn
 		return nil, err
 	}
 	keep := context.AfterFunc(ctx, func() { c.Close() }) // a volume that moves waits for this call
-	if err = rpc.WriteHello(c, identity); err == nil {
+	if err = isNode(c, node); err == nil {
+		err = rpc.WriteHello(c, identity)
+	}
+	if err == nil {
 		err = rpc.ReadHelloReply(c)
 	}
 	if !keep() || err != nil {
@@ -343,6 +351,15 @@ func (v *Service) dialCopy(ctx context.Context, identity, node string) (net.Conn
 		return nil, cmp.Or(ctx.Err(), err)
 	}
 	return c, nil
+}
+
+// isNode returns an error unless the peer of a connection has that id. A new master may have the address of a lost one.
+func isNode(c net.Conn, id string) error {
+	p, err := wire.PeerOf(c)
+	if err == nil && p.ID != id {
+		err = errOtherNode
+	}
+	return err
 }
 
 // record implements copies.Config.Record.

@@ -73,6 +73,9 @@ func (v *Service) makeLocal(ctx context.Context, vol *model.Volume) (string, err
 			return "", v.sizeError(vol, err)
 		}
 	}
+	if _, err := os.Stat(dir); os.IsNotExist(err) && v.had(id) { // e2fsck may have moved it
+		return "", v.dataIsGone(vol, dir+" is missing", "look for it in lost+found beside it")
+	}
 	if err := v.makeRoot(vol, dir); err != nil {
 		return "", err
 	}
@@ -86,11 +89,19 @@ func (v *Service) checkLocalData(vol *model.Volume) error {
 	if sized(vol) {
 		data = v.fileSystem(id).File
 	}
-	if _, err := os.Stat(data); os.IsNotExist(err) && v.had(id) {
-		return model.Errorf(model.CodeUnavailable, "the data of volume %s is gone", vol.Name).Because("%s is missing on %s", data, v.Node.Name).
-			Try("mount its disk or put it back; to begin with an empty volume, there: rm %s", v.mark(id))
+	switch st, err := os.Stat(data); {
+	case !v.had(id):
+	case os.IsNotExist(err):
+		return v.dataIsGone(vol, data+" is missing", "mount its disk or put it back")
+	case err == nil && sized(vol) && st.Size() == 0:
+		return v.dataIsGone(vol, data+" is empty", "put it back")
 	}
 	return nil
+}
+
+func (v *Service) dataIsGone(vol *model.Volume, why, fix string) error {
+	return model.Errorf(model.CodeUnavailable, "the data of volume %s is gone", vol.Name).Because("%s on %s", why, v.Node.Name).
+		Try("%s; to begin with an empty volume, there: rm %s", fix, v.mark(vol.Identity()))
 }
 
 // makeRoot creates the directory of a local volume if it is missing. It has no permissions until it has its owner, so the next

@@ -61,6 +61,7 @@ type worker struct {
 	mu      sync.Mutex // held while the volume is opened, closed or handed over
 	claimed bool       // claim has succeeded, and the volume was not opened since
 	began   bool       // it has tried to open the volume
+	unsure  bool       // the volume was closed, and its log has not been compared with those of the copies since
 }
 
 // run returns when the volume was removed, or ctx ends.
@@ -124,6 +125,10 @@ func (w *worker) open(ctx context.Context, stay bool) (done bool) {
 	if !v.shallServe(vol) {
 		return true
 	}
+	if w.unsure = w.unsure && v.isBehind(ctx, vol); w.unsure {
+		v.passOn(ctx, vol, "another master has later changes than "+v.Node.Name)
+		return false
+	}
 	if err := w.claim(ctx, vol, stay); err != nil {
 		v.Log.Info("cannot begin to serve a volume yet", "volume", w.identity, "err", err)
 		return false
@@ -144,7 +149,7 @@ func (w *worker) replay(ctx context.Context) {
 	defer all.Wait()
 	all.Go(func() {
 		defer done()
-		v.server.Replay(w.identity)
+		w.unsure = v.server.Replay(w.identity)
 	})
 	for sleep.For(replaying, replayTime) == nil {
 		if !v.sync(replaying) {
@@ -156,10 +161,40 @@ func (w *worker) replay(ctx context.Context) {
 		}
 		open := *vol // only an open copy tells its space
 		open.InSync = slices.DeleteFunc(others(vol.InSync, v.Node.ID), func(id string) bool { return v.spaceOn(replaying, id, w.identity) == 0 })
-		if err := v.replace(ctx, &open, v.Node.Name+" has started again, and still replays its log"); err != nil && ctx.Err() == nil {
-			v.Log.Warn("no other master can serve a volume yet", "volume", w.identity, "err", err)
-		}
+		v.passOn(ctx, &open, v.Node.Name+" has started again, and still replays its log")
 	}
+}
+
+// passOn is replace for the primary itself, which tries again after an error.
+func (v *Service) passOn(ctx context.Context, vol *model.Volume, why string) {
+	if err := v.replace(ctx, vol, why); err != nil && ctx.Err() == nil {
+		v.Log.Warn("no other master can serve a volume yet", "volume", vol.Identity(), "err", err)
+	}
+}
+
+// isBehind reports whether a complete copy that answers has a longer log than this master. After a crash those are
+// changes that nobody waits for. But this disk may also have an earlier state, as that of a snapshot.
+func (v *Service) isBehind(ctx context.Context, vol *model.Volume) bool {
+	own, err := v.position(ctx, v.Store.Snapshot(), v.Node.ID, vol)
+	if err != nil {
+		return false // lead finds out why
+	}
+	var all sync.WaitGroup
+	var behind atomic.Bool
+	for _, id := range others(vol.InSync, v.Node.ID) {
+		if !v.Alive(id) || v.Lost(id) {
+			continue
+		}
+		asked := *vol
+		asked.Primary = id // so that the copy does not refuse this master afterwards
+		all.Go(func() {
+			if at, err := v.position(ctx, v.Store.Snapshot(), id, &asked); err == nil && at.After(own) {
+				behind.Store(true)
+			}
+		})
+	}
+	all.Wait()
+	return behind.Load()
 }
 
 // claim raises the epoch of a volume's row. So no change can be stored any more that this node has proposed while it last
@@ -196,9 +231,7 @@ func (w *worker) lead(ctx context.Context, vol *model.Volume) bool {
 		return false
 	}
 	v.Log.Error("cannot serve volume", "volume", w.identity, "err", err)
-	if err := v.replace(ctx, vol, "its data on "+v.Node.Name+" cannot be used"); err != nil && ctx.Err() == nil {
-		v.Log.Warn("no other master can serve a volume yet", "volume", w.identity, "err", err)
-	}
+	v.passOn(ctx, vol, "its data on "+v.Node.Name+" cannot be used")
 	return false
 }
 
@@ -260,9 +293,7 @@ func (v *Service) watchDisk(ctx context.Context) error {
 			moving.Store(id, true)
 			all.Go(func() {
 				defer moving.Delete(id)
-				if err := v.replace(ctx, vol, fmt.Sprintf("%s cannot serve it: %v", v.Node.Name, cause)); err != nil {
-					v.Log.Warn("no other master can serve a volume yet", "volume", id, "err", err)
-				}
+				v.passOn(ctx, vol, fmt.Sprintf("%s cannot serve it: %v", v.Node.Name, cause))
 			})
 		}
 	}
@@ -315,6 +346,9 @@ func (v *Service) Leave() {
 	for _, w := range v.workers.Range {
 		all.Go(func() error { return w.(*worker).leave(ctx) })
 	}
+	if v.isNeededForMajority(before) {
+		all.Go(func() error { return v.resign(ctx) })
+	}
 	handed := make(chan error, 1)
 	go func() { handed <- all.Wait() }()
 	err := context.DeadlineExceeded
@@ -328,6 +362,33 @@ func (v *Service) Leave() {
 	if v.sharesWhatItServes(before) {
 		_ = sleep.For(ctx, reclaimTime)
 	}
+}
+
+// isNeededForMajority reports whether the other masters could not change the cluster's log without this node.
+func (v *Service) isNeededForMajority(snap *state.Snapshot) bool {
+	all, rest := 0, 0
+	for n := range state.Masters(snap) {
+		if all++; n.ID != v.Node.ID && v.Alive(n.ID) {
+			rest++
+		}
+	}
+	return v.Node.Role == model.RoleMaster && rest > 0 && rest <= all/2
+}
+
+// resign returns when no primary that is up counts a copy of this master as complete any more. Without a majority
+// they could not store that it is lost, and would wait for it.
+func (v *Service) resign(ctx context.Context) error {
+	v.resigning.Store(true)
+	counted := func(vol *model.Volume) bool {
+		return vol.Primary != v.Node.ID && v.Alive(vol.Primary) && slices.Contains(vol.InSync, v.Node.ID)
+	}
+	for slices.ContainsFunc(slices.Collect(served(v.Store.Snapshot())), counted) {
+		v.server.DisconnectCopies()
+		if err := sleep.For(ctx, lookEvery); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // reclaimTime is how long a node that stops lets its own mounts reach the next primary. Else other nodes would wait for them.

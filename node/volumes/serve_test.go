@@ -3,6 +3,7 @@ package volumes
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -22,6 +23,7 @@ import (
 
 	"appliance/nfs/server"
 	"appliance/node/config"
+	"appliance/node/shell"
 	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
@@ -397,6 +399,62 @@ func TestPrimaryThatReplaysItsLogLeavesTheVolumeToACopy(t *testing.T) {
 	}
 	unlock()
 	moveAsAsked(t, c, volume, m)
+}
+
+// A machine is set back to a snapshot while all masters are off. The primary must not make the copies like its own.
+func TestPrimaryWithAnOlderDiskLeavesTheVolumeToACopy(t *testing.T) {
+	t.Parallel()
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2")
+	m, volume := all["mm1"], replicated(t, c, "data")
+	dir, snapshot := filepath.Join(m.dir, "data@1"), filepath.Join(t.TempDir(), "data")
+	w, _ := m.workers.Load("data@1")
+	restart := func(meanwhile func() error) {
+		t.Helper()
+		w.(*worker).mu.Lock()
+		defer w.(*worker).mu.Unlock()
+		if err := errors.Join(m.write(t, volume(), rand.Text(), []byte("x")), m.server.Yield("data@1", false), meanwhile()); err != nil {
+			t.Fatal(err)
+		}
+		m.adopt(t.Context(), c.Store.Snapshot())
+	}
+	if restart(func() error { return os.CopyFS(snapshot, os.DirFS(dir)) }); !m.server.Serves("data@1") {
+		t.Fatal("with its own disk it does not serve the volume")
+	}
+	if restart(func() error { return errors.Join(os.RemoveAll(dir), os.Rename(snapshot, dir)) }); volume().Primary != "id-mm2" {
+		t.Fatal("it is served without the last file")
+	}
+	moveAsAsked(t, c, volume, m)
+	if got, err := filesOf(t, m.Service, "data")(shell.ActionList, "/", nil); strings.Count(got, "\n") != 2 {
+		t.Errorf("%s, %v", got, err)
+	}
+}
+
+// Its copy and its position would count for those of the lost master.
+func TestAnotherMasterAtAnAddressIsNotTakenForTheFirst(t *testing.T) {
+	t.Parallel()
+	c := commandtest.New()
+	all := masters(t, c, "mm1", "mm2", "mm3")
+	m, volume := all["mm1"], replicated(t, c, "data")
+	lost := *state.Nodes.Get(c.Store.Snapshot(), "id-mm3")
+	lost.Addr = state.Nodes.Get(c.Store.Snapshot(), "id-mm2").Addr
+	c.Must(&command.RegisterNode{Node: lost})
+	_, dialed := m.dialCopy(t.Context(), "data@1", lost.ID)
+	if asked := m.HasCopy(t.Context(), volume(), lost.ID); !errors.Is(dialed, errOtherNode) || !errors.Is(asked, errOtherNode) {
+		t.Error(dialed, asked)
+	}
+}
+
+// Without a majority the primary could not go on without that copy.
+func TestMasterThatTakesTheMajorityGivesItsCopiesUp(t *testing.T) {
+	t.Parallel()
+	for _, names := range [][]string{{"mm1", "mm2"}, {"mm1", "mm2", "mm3"}} {
+		c := commandtest.New()
+		all, volume := masters(t, c, names...), replicated(t, c, "data")
+		if all["mm2"].Leave(); slices.Contains(volume().InSync, "id-mm2") != (len(names) == 3) {
+			t.Errorf("with %d masters, complete are %v", len(names), volume().InSync)
+		}
+	}
 }
 
 // The leader asks ten times a second, for as long as the primary is lost.

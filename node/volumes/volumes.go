@@ -41,11 +41,12 @@ type Service struct {
 
 	current atomic.Bool // the state was current at least once since the start
 
-	damage  atomic.Pointer[[]doctor.Damage]      // see Damaged
-	faulty  atomic.Pointer[[]doctor.VolumeFault] // see Faults
-	quotas  atomic.Pointer[[]doctor.Quota]       // see Quotas
-	copying atomic.Int32                         // requests for files, see Files
-	leaving atomic.Bool                          // no volume is served any more
+	damage    atomic.Pointer[[]doctor.Damage]      // see Damaged
+	faulty    atomic.Pointer[[]doctor.VolumeFault] // see Faults
+	quotas    atomic.Pointer[[]doctor.Quota]       // see Quotas
+	copying   atomic.Int32                         // requests for files, see Files
+	resigning atomic.Bool                          // no copy is kept any more
+	leaving   atomic.Bool                          // no volume is served any more
 
 	workers  sync.Map // identity -> *worker
 	failures sync.Map // identity -> why this master could not begin to serve the volume

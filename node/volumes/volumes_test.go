@@ -98,6 +98,13 @@ func TestVolumesAreForNodesWithATaskThatMountsThem(t *testing.T) {
 	try("unknown volume", "id-ms1", "x", false, true)
 	try("unknown node", "id-x", "t", false, true)
 	try("no task there", "id-ms2", "t", false, true)
+	moved := *state.Nodes.Get(c.Store.Snapshot(), "id-ms1")
+	moved.Attributes = map[string]string{"env": "production"}
+	c.Must(&command.RegisterNode{Node: moved})
+	if state.Environments.Get(c.Store.Snapshot(), "test").Selects(state.Nodes.Get(c.Store.Snapshot(), "id-ms1")) {
+		t.Fatal("the node is still in its environment")
+	}
+	try("its task was placed before the node left the environment", "id-ms1", "t", true, false)
 
 	// The next task is placed, but not in the state of the volume's server yet.
 	v.Sync = func(context.Context) error {
@@ -402,9 +409,24 @@ func TestLocalVolumeWithASize(t *testing.T) {
 		}
 	}
 
+	without := func(path string, instead func() error) {
+		t.Helper()
+		if err := errors.Join(os.Rename(path, path+".aside"), instead()); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := v.Mount(t.Context(), "db"); !strings.Contains(fmt.Sprint(err), "is gone") {
+			t.Errorf("without %s: %v", path, err)
+		}
+		if err := os.Rename(path+".aside", path); err != nil {
+			t.Fatal(err)
+		}
+	}
+	without(dir, func() error { return nil })
 	if err := syscall.Unmount(v.local(row().Identity()), 0); err != nil { // as by a restart of the machine
 		t.Fatal(err)
 	}
+	file := v.fileSystem(row().Identity()).File
+	without(file, func() error { return os.WriteFile(file, nil, 0o600) }) // a copy to another disk has failed
 	root, err := v.openLocal(t.Context(), row())
 	if err != nil {
 		t.Fatal(err)
@@ -413,7 +435,7 @@ func TestLocalVolumeWithASize(t *testing.T) {
 		t.Error("mounted again:", st, err)
 	}
 	root.Close()
-	if err := os.Remove(v.fileSystem(row().Identity()).File); err != nil { // as by somebody who needs space
+	if err := os.Remove(file); err != nil { // as by somebody who needs space
 		t.Fatal(err)
 	}
 	if root, err = v.openLocal(t.Context(), row()); err != nil || root.Close() != nil || v.sizedStatus(row()).Failed == "" {
