@@ -9,15 +9,19 @@ import (
 	"net"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
 
 	"appliance/nfs/client"
 	"appliance/nfs/rpc"
+	"appliance/raft/mounts"
 	"appliance/raft/trim"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -116,15 +120,30 @@ func unmountOnTerm(target string, log *slog.Logger) {
 	term := make(chan os.Signal, 1)
 	signal.Notify(term, unix.SIGTERM)
 	for range term {
-		err := unix.Unmount(target, 0)
+		err := unmountUnused(target)
 		for try := 0; err != nil && try < 5; try++ { // its users may be ending, too
 			time.Sleep(50 * time.Millisecond)
-			err = unix.Unmount(target, 0)
+			err = unmountUnused(target)
 		}
 		if err != nil {
 			log.Warn("SIGTERM ignored: the mount is in use", "err", err)
 		}
 	}
+}
+
+// unmountUnused also refuses while a process has the file system at another path. The bind mounts of containers do not
+// make this one busy.
+func unmountUnused(target string) error {
+	if own := mountAt(target); own != nil {
+		elsewhere := func(m *mountinfo.Info) (skip, stop bool) {
+			return m.Major != own.Major || m.Minor != own.Minor || m.Mountpoint == own.Mountpoint, false
+		}
+		processes, _ := filepath.Glob("/proc/[0-9]*") // the pattern is valid
+		if slices.ContainsFunc(processes, func(dir string) bool { return len(mounts.Of(filepath.Base(dir), elsewhere)) > 0 }) {
+			return unix.EBUSY
+		}
+	}
+	return unix.Unmount(target, 0)
 }
 
 // refusedTimeout is how long a refusal may be temporary, because the volume is just being created

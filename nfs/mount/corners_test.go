@@ -259,6 +259,24 @@ func writesRemovePrivileges(t *testing.T, dir string) {
 	}
 }
 
+// As by "systemctl kill". The next mount would end the process, and with it the container's files.
+func TestSIGTERMLeavesTheMountOfAContainer(t *testing.T) {
+	v := newVolume(t)
+	s, container := v.spec(1), bindInContainer(t, v.mount(1))
+	st, _ := read(s.stateFile())
+	must(t, unix.Kill(st.PID, unix.SIGTERM))
+	if time.Sleep(time.Second); !mounted(s.Target) {
+		t.Fatal("it is unmounted")
+	}
+	must(t, unix.Kill(container, unix.SIGKILL))
+	soon(t, "without the container", func() error {
+		if _ = unix.Kill(st.PID, unix.SIGTERM); mounted(s.Target) { // the process may have ended
+			return errors.New("it is still mounted")
+		}
+		return nil
+	})
+}
+
 // A container keeps its mount, whatever the host does afterwards. The test runs alone, since other mounts have the same name.
 func TestContainerThatHasLostItsMount(t *testing.T) {
 	v := newVolume(t)
