@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"os/exec"
 	"strings"
 	"time"
 
@@ -78,12 +79,17 @@ func (n *Node) boot(ctx context.Context) string {
 
 // goodbye tells the cluster that this node stops normally and that its
 // containers keep running, so that they are not replaced for a while. Before that, it
-// ends its backups and hands its volumes to other masters.
+// ends its backups and hands its volumes to other masters. If the machine shuts down, it stops the containers while
+// they still reach their volumes.
 func (n *Node) goodbye() {
 	if n.voter != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), endBackupsTime)
 		defer cancel()
 		n.api.EndBackups(ctx)
+	}
+	if n.agent != nil && shutsDown() {
+		n.log.Info("the machine shuts down; stopping its tasks")
+		n.agent.Shutdown()
 	}
 	n.volumes.Leave()
 	if !n.cfg.RunsApps() || command.ClusterLevel(n.store.Snapshot()) < 3 {
@@ -94,6 +100,17 @@ func (n *Node) goodbye() {
 	if _, err := command.Do(ctx, n.proposer, &command.SayGoodbye{Node: n.cfg.ID, At: time.Now().UTC()}); err != nil {
 		n.log.Warn("the cluster does not know that this node was stopped normally; it replaces the tasks after a minute", "err", err)
 	}
+}
+
+// shutsDown reports whether systemd is taking the machine down.
+func shutsDown() bool {
+	if _, err := os.Stat("/run/systemd/system"); err != nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	out, _ := exec.CommandContext(ctx, "systemctl", "is-system-running").Output() // all states but one are errors
+	return strings.TrimSpace(string(out)) == "stopping"
 }
 
 // endBackupsTime is what stopGrace leaves for them. A backup that needs longer ends like one of a lost master.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"appliance/lb/vip"
 	"appliance/node/config"
@@ -95,23 +96,36 @@ func removeSecrets(dir string) error {
 	return os.RemoveAll(dir)
 }
 
-// removeData empties the data directory. It unmounts volumes first, since their files
-// belong to the cluster.
+// removeData empties the data directory. It unmounts volumes first, since their files belong to the cluster.
+// A disk for the node's own volumes stays, and is emptied: otherwise it would cover newer data after the next boot.
 func removeData(data string) error {
-	if err := mounts.DetachBelow(data); err != nil {
-		return fmt.Errorf("%w; nothing below %s was removed", err, data)
+	data, err := filepath.EvalSymlinks(data)
+	if err == nil {
+		data, err = filepath.Abs(data)
 	}
-	if left, err := mounts.Below(data); err != nil || len(left) > 0 {
-		return fmt.Errorf("still mounted: %v %w; nothing below %s was removed", left, err, data)
-	}
-	entries, err := os.ReadDir(data)
 	if err != nil {
 		return err
 	}
+	disks := []string{filepath.Join(data, "local"), filepath.Join(data, "volumes")}
+	if err := mounts.DetachBelow(data, disks...); err != nil {
+		return fmt.Errorf("%w; nothing below %s was removed", err, data)
+	}
+	left, err := mounts.Below(data)
+	if err != nil || slices.ContainsFunc(left, func(at string) bool { return !slices.Contains(disks, at) }) {
+		return fmt.Errorf("still mounted: %v %w; nothing below %s was removed", left, err, data)
+	}
+	return empty(data, left)
+}
+
+// empty removes all that is in dir. Those of its directories that are named in kept are emptied instead.
+func empty(dir string, kept []string) error {
+	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
-		if err := os.RemoveAll(filepath.Join(data, e.Name())); err != nil {
-			return err
+		if path := filepath.Join(dir, e.Name()); slices.Contains(kept, path) {
+			err = errors.Join(err, empty(path, nil))
+		} else {
+			err = errors.Join(err, os.RemoveAll(path))
 		}
 	}
-	return nil
+	return err
 }

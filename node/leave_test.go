@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"appliance/node/config"
+	"appliance/raft/mounts"
 	"appliance/raft/needs"
 
 	"golang.org/x/sys/unix"
@@ -36,6 +37,31 @@ func TestLeaveUnmountsBeforeItRemoves(t *testing.T) {
 	}
 	if left, _ := os.ReadDir(data); len(left) != 0 {
 		t.Errorf("left: %v", left)
+	}
+}
+
+// /etc/fstab would mount such a disk again at the next boot, with old data over that of the next cluster.
+func TestLeaveEmptiesDisksForVolumes(t *testing.T) {
+	needs.Root(t)
+	data := t.TempDir()
+	t.Cleanup(func() { _ = mounts.DetachBelow(data) })
+	disks := map[string]string{}
+	for _, name := range []string{"volumes", "local", "local/db@1", "backups"} {
+		at := filepath.Join(data, name)
+		disks[name] = t.TempDir()
+		if err := errors.Join(os.MkdirAll(at, 0o700), unix.Mount(disks[name], at, "", unix.MS_BIND, ""), os.WriteFile(at+"/file", nil, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := removeData(data); err != nil {
+		t.Fatal(err)
+	}
+	for name, disk := range disks {
+		left, _ := os.ReadDir(disk)
+		_, err := os.Stat(filepath.Join(data, name))
+		if ours := name == "volumes" || name == "local"; (len(left) == 0) != ours || (err == nil) != ours {
+			t.Errorf("%s has %v; %v", name, left, err)
+		}
 	}
 }
 

@@ -501,7 +501,10 @@ func (a *app) stopService(ctx context.Context) error {
 	if !hasSystemd() {
 		return nil
 	}
-	if err := systemctl(ctx, []string{"disable", "--now", "appliance"}); err != nil {
+	err := systemctl(ctx, []string{"disable", "--now", "appliance"})
+	if _, missing := os.Stat(unitFile); os.IsNotExist(missing) { // after --no-start, or an earlier attempt
+		return nil // Leave refuses if the node runs nevertheless
+	} else if err != nil {
 		return err
 	}
 	return os.Remove(unitFile)

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"appliance/node/api"
+	"appliance/node/backup"
 	"appliance/node/backup/restic"
 	"appliance/raft/model"
 	"appliance/raft/needs"
@@ -135,6 +136,38 @@ func TestNoNewRepositoryInPlaceOfTheScheduledOne(t *testing.T) {
 		close(got)
 		if req := <-got; req.Repository == "" || req.Existing != c.existing {
 			t.Errorf("%+v: the master got %+v: %v", c, req, err)
+		}
+	}
+}
+
+// An earlier schedule may have kept those of a year.
+func TestScheduleDeletesNoBackupsByDefault(t *testing.T) {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET "+api.Prefix+"/status", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"id": "own"}`) })
+	mux.HandleFunc("POST "+api.Prefix+"/backups/list", func(w http.ResponseWriter, _ *http.Request) {
+		list, _ := json.Marshal([]backup.Backup{{ClusterID: "own"}, {ClusterID: "other"}, {ClusterID: "own"}}) // it has no other types
+		_ = json.NewEncoder(w).Encode(api.Step{Result: list})                                                  // the client reports it
+	})
+	srv := httptest.NewServer(mux)
+	defer srv.Close()
+	a := &app{address: srv.URL}
+	cmd := a.backupScheduleCmd()
+	cmd.SetContext(t.Context())
+	if err := a.checkKeep(cmd, api.BackupRequest{Keep: 1}); model.CodeOf(err) != model.CodeConflict {
+		t.Error("with more backups than the default:", err)
+	}
+	if err := errors.Join(a.checkKeep(cmd, api.BackupRequest{Keep: 2}), cmd.Flags().Set("keep", "1"), a.checkKeep(cmd, api.BackupRequest{Keep: 1})); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestEarlierUnitsAreRecognized(t *testing.T) {
+	now := fmt.Sprintf(unit, "/bin/appliance")
+	before := strings.Replace(now, "After=docker.service\n", "", 1)
+	first := strings.Replace(before, "ExecReload=/bin/appliance upgrade install\nNotifyAccess=main\n", "", 1)
+	for text, want := range map[string]bool{now: false, before: true, first: true, strings.Replace(before, "upgrade install", "status", 1): false} {
+		if isEarlierUnit([]byte(text), []byte(now)) != want {
+			t.Errorf("not %v for\n%s", want, text)
 		}
 	}
 }

@@ -17,10 +17,12 @@ import (
 )
 
 // unit is the systemd service. KillMode=process keeps the containers running when
-// it stops. With NotifyAccess=main another process can continue for the main one.
+// it stops. With NotifyAccess=main another process can continue for the main one. At a shutdown it stops before Docker,
+// so that it can stop the containers there.
 const unit = `[Unit]
 Description=appliance node
 After=network-online.target
+After=docker.service
 Wants=network-online.target
 
 [Service]
@@ -88,13 +90,12 @@ func systemctl(ctx context.Context, calls ...[]string) error {
 // next upgrade can use what is new in it. This process is of the service then.
 func renewUnit(ctx context.Context) error {
 	self, err := os.Executable()
-	if err != nil || os.Getenv("NOTIFY_SOCKET") != "" || os.Getenv("SYSTEMD_EXEC_PID") != strconv.Itoa(os.Getpid()) {
+	if err != nil || os.Getenv("SYSTEMD_EXEC_PID") != strconv.Itoa(os.Getpid()) {
 		return err
 	}
 	now := fmt.Appendf(nil, unit, self)
-	old := regexp.MustCompile(`(?m)^(ExecReload|NotifyAccess)=.*\n`).ReplaceAll(now, nil)
-	if there, err := os.ReadFile(unitFile); err != nil || !bytes.Equal(there, old) {
-		return nil // somebody has one of their own
+	if there, err := os.ReadFile(unitFile); err != nil || !isEarlierUnit(there, now) {
+		return nil // it is the present one, or somebody has one of their own
 	}
 	if err := writeUnit(unitFile, now); err != nil {
 		return err
@@ -103,4 +104,14 @@ func renewUnit(ctx context.Context) error {
 		return err
 	}
 	return os.Setenv("NOTIFY_SOCKET", "/run/systemd/notify")
+}
+
+// isEarlierUnit reports whether a text is what an earlier version has written instead of now.
+func isEarlierUnit(text, now []byte) bool {
+	for _, added := range []string{`After=docker.service`, `(ExecReload|NotifyAccess)=.*`} { // the latest first
+		if now = regexp.MustCompile(`(?m)^`+added+`\n`).ReplaceAll(now, nil); bytes.Equal(text, now) {
+			return true
+		}
+	}
+	return false
 }

@@ -5,7 +5,7 @@
 // Every task has a worker, a goroutine that takes it through preparing,
 // starting, running and ending. A checkpoint is on disk before a container is
 // created, and containers carry labels, so that a restarted agent finds its
-// containers again. Stopping the agent never stops a container.
+// containers again. Stopping the agent stops no container; only Shutdown does.
 //
 // Example: Place puts test_web.x1 on this node. Run starts a worker, which
 // pulls the image, mounts volumes, starts the container and reports "running".
@@ -101,6 +101,10 @@ type Agent struct {
 	done    chan string           // ids of workers that have ended
 	listed  chan []runtime.Status // the node's containers, once
 	starts  starts
+
+	halted context.Context // ends with Shutdown
+	halt   context.CancelFunc
+	idle   chan struct{} // closed when no worker runs any more
 }
 
 // Open opens and locks the checkpoints. Call Close after Run has returned.
@@ -118,7 +122,9 @@ func Open(cfg Config) (*Agent, error) {
 	if err != nil {
 		return nil, err
 	}
+	halted, halt := context.WithCancel(context.Background())
 	return &Agent{
+		halted: halted, halt: halt, idle: make(chan struct{}),
 		cfg: cfg, checks: checks, report: newReporter(cfg.Node, cfg.Proposer, checks, cfg.Log),
 		contact: &contact{fresh: cfg.Fresh, now: cfg.Now, after: cfg.MastersLostAfter},
 		workers: map[string]*worker{}, done: make(chan string, 64), listed: make(chan []runtime.Status, 1), starts: newStarts(),
@@ -131,11 +137,21 @@ func (a *Agent) Close() error { return a.checks.close() }
 // tables are those whose changes concern an agent.
 var tables = []string{state.Tasks.Name, state.Releases.Name, state.Nodes.Name}
 
-// Run runs the tasks until ctx ends. Their containers continue after that.
+// Run runs the tasks until ctx ends. Their containers continue after that. It may be called once.
 func (a *Agent) Run(ctx context.Context) error {
+	err := a.run(ctx)
+	if close(a.idle); err == nil {
+		<-ctx.Done()
+	}
+	return err
+}
+
+// run is Run, but also returns for Shutdown.
+func (a *Agent) run(ctx context.Context) error {
 	defer a.wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	defer context.AfterFunc(a.halted, cancel)()
 	a.wg.Go(func() { a.report.run(ctx) })
 	if err := a.resume(ctx); err != nil {
 		return err

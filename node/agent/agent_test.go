@@ -65,6 +65,7 @@ func (l *log) Propose(ctx context.Context, c command.Command) (command.Result, e
 }
 
 type bench struct {
+	agent     *Agent // of the last start
 	t         *testing.T
 	log       *log
 	engine    *fake.Engine
@@ -107,6 +108,7 @@ func (b *bench) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { defer close(done); _ = a.Run(ctx); a.Close() }()
+	b.agent = a
 	var once sync.Once
 	b.stop = func() { once.Do(func() { cancel(); <-done }) }
 	b.t.Cleanup(b.stop)

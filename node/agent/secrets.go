@@ -196,8 +196,8 @@ func owner(user string) (uid int, mode os.FileMode) {
 	return 0, 0o444
 }
 
-// ensureTmpfs makes root a tmpfs, without swap if the kernel supports that
-// (6.4).
+// ensureTmpfs mounts a tmpfs at root, without swap if the kernel supports that (6.4). It leaves a root that is in
+// memory already, as below /run: that may be swapped.
 func ensureTmpfs(root string) error {
 	if err := os.MkdirAll(root, 0o700); err != nil {
 		return err

@@ -48,10 +48,11 @@ func Below(dir string) ([]string, error) {
 	return points, err
 }
 
-// DetachBelow unmounts all that Below returns, also if it is in use. One that has gone meanwhile is no error.
-func DetachBelow(dir string) error {
+// DetachBelow unmounts all that Below returns, also if it is in use, except for some of these paths. One that has gone
+// meanwhile is no error.
+func DetachBelow(dir string, except ...string) error {
 	points, err := Below(dir)
-	for _, p := range points {
+	for _, p := range slices.DeleteFunc(points, func(p string) bool { return slices.Contains(except, p) }) {
 		if failed := unix.Unmount(p, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); failed != nil && failed != unix.EINVAL && failed != unix.ENOENT {
 			err = errors.Join(err, fmt.Errorf("unmount %s: %w", p, failed))
 		}

@@ -106,6 +106,9 @@ func (t *test) firstMaster(ctx context.Context, g *guest) error {
 	if err := t.powerCut(ctx, g); err != nil {
 		return err
 	}
+	if err := t.saveAtShutdown(ctx, g); err != nil {
+		return err
+	}
 	return t.steps(ctx, g, []step{
 		{"systemctl is-active appliance-backup.timer && systemctl list-timers --no-pager appliance-backup.timer | grep appliance-backup.service", "its timer is active"},
 		{"systemctl start appliance-backup.service && appliance backup list /var/backup --password-file /root/password --json | grep -c '\"id\"' | grep -x 2", "its service has made the second backup"},
@@ -113,6 +116,7 @@ func (t *test) firstMaster(ctx context.Context, g *guest) error {
 			appliance backup create /var/backup --existing=false --password-file /root/password && umount /var/backup`, "makes no new repository in place of that one, unless it is told to"},
 		{"appliance backup schedule --off && ! systemctl cat appliance-backup.timer 2>/dev/null", "and is gone after --off"},
 		{"appliance backup schedule /var/backup --password-file /root/password && appliance leave --accept-risk=lose-local-data && ! systemctl is-active appliance appliance-backup.timer", "the machine has left"},
+		{"appliance leave --accept-risk=lose-local-data", "that can be repeated"},
 	})
 }
 
@@ -339,6 +343,31 @@ func (t *test) reboot(ctx context.Context, g *guest) error {
 func (t *test) powerCut(ctx context.Context, g *guest) error {
 	return t.restart(ctx, g, step{"sync /root/password; (sleep 1; echo b >/proc/sysrq-trigger) >/dev/null 2>&1 </dev/null &", "lost power"},
 		step{"appliance kv get before | grep backup && appliance kv put after cut", "has its cluster again"})
+}
+
+// saverSetup deploys an app that writes to its volume only when it is stopped. It uses the machine's shell.
+const saverSetup = `set -e
+mkdir /root/saver
+cat >/root/saver/appliance.yaml <<END
+name: saver
+build: {files: {appliance.yaml: /empty}}
+app:
+  command: [/usr/bin/sh, -c, "trap 'sleep 2; echo saved >/data/exit; exit' TERM; : >/data/ready; while :; do sleep 1; done"]
+  resources: {cpus: 0.1, mem: 64}
+  volumes: [{name: saver, path: /data}, {hostPath: /usr, path: /usr, readOnly: true}, {hostPath: /usr/lib, path: /lib, readOnly: true},
+    {hostPath: /usr/lib64, path: /lib64, readOnly: true}]
+END
+appliance build /root/saver
+appliance deploy saver --env test
+appliance volumes ls saver | grep ready`
+
+// saveAtShutdown reboots the machine of firstMaster, which serves its own volumes and mounts them with FUSE.
+func (t *test) saveAtShutdown(ctx context.Context, g *guest) error {
+	if err := t.steps(ctx, g, []step{{saverSetup, "an app will save its data when it is stopped"}}); err != nil {
+		return err
+	}
+	return t.restart(ctx, g, step{"systemctl reboot", "shut down"},
+		step{"appliance volumes cp saver:/exit - | grep -a saved && appliance ps | grep saver.*ready", "the app has saved it, and runs again"})
 }
 
 // restart ends a machine with one step, starts it, and waits until another one succeeds.
