@@ -183,9 +183,9 @@ func checkVolumeClients(results *results, sc Scenario, p ScenarioReport) {
 	}
 }
 
-// limitsStalls reports whether each step hits a single master, or only restarts a service.
+// limitsStalls reports whether each step hits a single master.
 func (sc Scenario) limitsStalls() bool {
-	return !slices.ContainsFunc(sc.Steps, func(st Step) bool { return !slices.Contains(singleMasters, st.On) && st.Do != restart })
+	return !slices.ContainsFunc(sc.Steps, func(st Step) bool { return !slices.Contains(singleMasters, st.On) })
 }
 
 // volumeGap returns the longest outage of the clients that write to volumes from agents.

@@ -204,7 +204,7 @@ func TestStallsAndMissingLossesOfScenariosAreFound(t *testing.T) {
 	}{
 		{"volume-lost", stalled, 1},
 		{"hung-disk-leader", stalled, 1},
-		{"restart-all", stalled, 1},
+		{"leader-kill-every-10s", stalled, 1},
 		{"all-masters-down", stalled, 0},
 		{"volume-lost", ScenarioReport{Faults: 99, Refused: 1}, 1},
 		{"storm", ScenarioReport{Faults: 9, Refused: 1}, 0},

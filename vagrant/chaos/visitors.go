@@ -1,7 +1,6 @@
 package chaos
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -158,7 +157,7 @@ func checkPages(results *results, clients []ClientStats) {
 // last. Requests that are in progress at a loss may be cut, but must not hang.
 func checkLosses(results *results, steps, failures []span) (gaps []time.Duration) {
 	gaps = make([]time.Duration, len(steps))
-	first := make([]time.Time, len(steps))
+	probes := make([][]span, len(steps)) // that failed
 	slices.SortFunc(failures, func(a, b span) int { return a.began.Compare(b.began) })
 	for _, f := range failures {
 		after := maxGap
@@ -170,13 +169,15 @@ func checkLosses(results *results, steps, failures []span) (gaps []time.Duration
 		case i < 0 || errors.Is(f.err, demo.ErrHung):
 			results.violate(lossRule, "%s", f.after(steps))
 		case f.what == prober:
-			first[i] = cmp.Or(first[i], f.began)
-			gaps[i] = (f.began.Sub(first[i]) + proberEvery).Round(time.Millisecond)
+			probes[i] = append(probes[i], f)
+			gaps[i] = (f.began.Sub(probes[i][0].began) + proberEvery).Round(time.Millisecond)
 		}
 	}
 	for i, gap := range gaps {
 		if gap > maxGap {
-			results.violate(lossRule, "step %d (%s): new connections failed for %s", i+1, steps[i].what, gap)
+			failed := probes[i]
+			results.violate(lossRule, "step %d (%s): new connections failed for %s, %d in all; first, %s; last, %s",
+				i+1, steps[i].what, gap, len(failed), failed[0].after(steps), failed[len(failed)-1].after(steps))
 		}
 	}
 	return gaps

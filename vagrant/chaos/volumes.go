@@ -128,7 +128,10 @@ func (r *run) readCopies(ctx context.Context, volume, file string) (map[string][
 	copies := map[string][]byte{}
 	for _, master := range append(others, primary) {
 		if len(others) > 0 {
-			if err := r.post(ctx, "/volumes/move", api.MoveVolume{Name: volume, To: master}); err != nil {
+			move := func(context.Context) error {
+				return r.post(ctx, "/volumes/move", api.MoveVolume{Name: volume, To: master})
+			}
+			if err := retry(ctx, settleTime, move); err != nil { // a previous primary needs a moment to catch up
 				return nil, err
 			}
 		}
@@ -169,7 +172,7 @@ func (v *volume) readOften(ctx context.Context, read reader) {
 	}
 }
 
-// readVolumes reads back after a scenario, from all copies if that was about volumes. It leaves out the volume of one
+// readVolumes reads back after a scenario, from all copies if that is long or about volumes. It leaves out the volume of one
 // host: that would lose its delegation, and get it again only after the next scenario's first fault.
 func (r *run) readVolumes(ctx context.Context, sc Scenario) {
 	read := r.readPrimary
