@@ -149,12 +149,15 @@ func (a *app) checkKeep(cmd *cobra.Command, req api.BackupRequest) error {
 	if err == nil {
 		err = c.Get(cmd.Context(), "/status", &st)
 	}
+	if err != nil {
+		return err
+	}
 	own := slices.DeleteFunc(all, func(b backup.Backup) bool { return b.ClusterID != st.ID })
 	if len(own) > req.Keep {
 		return model.Errorf(model.CodeConflict, "the schedule would delete backups at once").Because("this cluster has %d there, and only %d are kept by default", len(own), req.Keep).
 			Try("say how many to keep, such as --keep %d; 0 keeps all", len(own))
 	}
-	return err
+	return nil
 }
 
 // checkSchedule refuses what cannot be in a unit. It returns the longest time between two backups.

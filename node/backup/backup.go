@@ -271,7 +271,7 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 	b.scaledDown = scaledDown
 	if isFull(err) && !errors.Is(err, restic.ErrDamaged) && !errors.Is(err, restic.ErrNoLock) && keep > 0 { // or it would stay full
 		report("the disk is full: deleting old backups")
-		deleted, failed := s.makeRoom(ctx, p, storage, "")
+		deleted, failed := s.makeRoom(ctx, p, storage, "", keep)
 		if deleted && failed == nil {
 			report("beginning again")
 			return s.create(ctx, p, storage, keep, report)
@@ -295,7 +295,7 @@ func (s *Service) create(ctx context.Context, p Place, storage restic.Storage, k
 	}
 	report("deleting old backups")
 	if _, err = s.prune(ctx, repo, b.ID, keep, false); isFull(err) && !errors.Is(err, restic.ErrNoLock) { // or the next backup would fail
-		_, err = s.makeRoom(ctx, p, storage, b.ID)
+		_, err = s.makeRoom(ctx, p, storage, b.ID, keep)
 	}
 	if err != nil {
 		return b, p.storedBut(b, "old ones were not deleted", err)
@@ -349,13 +349,13 @@ func (s *Service) record(ctx context.Context, c *command.RecordBackup) {
 
 // makeRoom is prune for a disk that has become full. It opens the repository again, since the attempt that has failed
 // leaves pieces in memory that were not stored.
-func (s *Service) makeRoom(ctx context.Context, p Place, storage restic.Storage, made string) (deleted bool, err error) {
+func (s *Service) makeRoom(ctx context.Context, p Place, storage restic.Storage, made string, keep int) (deleted bool, err error) {
 	repo, err := restic.Open(ctx, storage, p.Password)
 	if err != nil {
 		return false, err
 	}
 	repo.Owner = s.Node
-	return s.prune(ctx, repo, made, p.keep, true)
+	return s.prune(ctx, repo, made, keep, true)
 }
 
 // prune deletes the backups of this cluster that are obsolete, and reports whether there were any. On a full disk it also

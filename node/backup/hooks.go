@@ -98,55 +98,60 @@ func sharded(spec *model.AppSpec) bool {
 // volumes copies all volumes: first those of apps with hooks, each time between their commands, then the others.
 func (w *writer) volumes(ctx context.Context) error {
 	var apps []hooked // those that are done come last
-	var idle []string // apps without instances
 	for a := range state.Apps.All(w.then) {
 		apps = append(apps, hookedOf(w.then, a)...)
 		w.reportOutside(a.ID, specOf(w.then, a))
-		if a.Instances == 0 {
-			idle = append(idle, a.ID)
-		}
 	}
-	rest := slices.Collect(state.Volumes.All(w.then))
-	for {
-		now := w.Store.Snapshot() // images and other volumes may have taken hours, and instances have moved or started
-		idle = slices.DeleteFunc(idle, func(id string) bool {
-			a := state.Apps.Get(now, id)
-			if a == nil || instance(now, id, stays) == nil {
-				return false
+	var copied []string
+	withHooks := func() error {
+		for len(apps) > 0 && !apps[0].done {
+			now := w.Store.Snapshot() // images and other volumes may have taken hours, and instances have moved
+			for i := range apps {
+				apps[i].locate(now)
 			}
-			apps = append(hookedOf(now, a), apps...)
-			return true
-		})
-		var names []string
-		var err error
-		switch {
-		case len(apps) > 0 && !apps[0].done:
-			names, apps, err = w.nextGroup(ctx, now, apps)
-		case len(rest) > 0:
-			names, err = []string{rest[0].Name}, w.volume(ctx, rest[0].Name)
-		default:
-			return nil
+			var group []hooked
+			var names []string
+			group, names, apps = together(apps) // with those that are done, if an app that has started since shares a volume
+			if err := w.around(ctx, group, names); err != nil {
+				return err
+			}
+			copied = append(copied, names...)
+			for _, h := range group {
+				h.done = true
+				apps = append(apps, h)
+			}
 		}
-		if err != nil {
-			return err
-		}
-		rest = slices.DeleteFunc(rest, func(v *model.Volume) bool { return slices.Contains(names, v.Name) })
+		return nil
 	}
+	err := withHooks()
+	for v := range state.Volumes.All(w.then) {
+		if err != nil || slices.Contains(copied, v.Name) {
+			continue
+		}
+		if late := w.scaledUp(v.Name); late != nil {
+			apps = append(late, apps...)
+			err = withHooks()
+		} else {
+			err = w.volume(ctx, v.Name)
+		}
+	}
+	return err
 }
 
-// nextGroup copies the volumes of the first app, and of those that share one with it. It returns their names, and the
-// apps with these at the end, as done.
-func (w *writer) nextGroup(ctx context.Context, now *state.Snapshot, apps []hooked) (names []string, _ []hooked, _ error) {
-	for i := range apps {
-		apps[i].locate(now)
+// scaledUp returns the instances with hooks that use a volume now, of apps that had none when the backup began.
+func (w *writer) scaledUp(volume string) (late []hooked) {
+	now := w.Store.Snapshot()
+	for a := range state.Apps.All(now) {
+		if was := state.Apps.Get(w.then, a.ID); was != nil && was.Instances > 0 {
+			continue
+		}
+		for _, h := range hookedOf(now, a) {
+			if h.locate(now); slices.Contains(h.volumes, volume) {
+				late = append(late, h)
+			}
+		}
 	}
-	group, names, apps := together(apps) // with those that are done, if an app that has started since shares a volume
-	err := w.around(ctx, group, names)
-	for _, h := range group {
-		h.done = true
-		apps = append(apps, h)
-	}
-	return names, apps, err
+	return late
 }
 
 // reportOutside names the places outside of volumes where an app may have data.
