@@ -94,7 +94,7 @@ func (s *survey) retire(missing, room int, keep bool, spare *int, stop func(*mod
 			why = whyDrained
 		}
 		switch {
-		case t.Release == s.App.Release && s.cannotMove(t):
+		case t.Release == s.App.Release && s.sharesDrainedVolume(t):
 			if s.isReady(t) {
 				*spare--
 			}

@@ -138,7 +138,7 @@ func (w *world) verify(c command.Command, before, seen *survey) {
 			minHealthy = min(minHealthy, seen.serving-1) // one stops for its volume
 		}
 		for _, t := range seen.outdated {
-			if seen.cannotMove(t) {
+			if seen.sharesDrainedVolume(t) {
 				minHealthy-- // it stops with its node
 			}
 		}

@@ -34,9 +34,9 @@ func (s *survey) writesAlone(t *model.Task) bool {
 	return slices.ContainsFunc(s.claimsOf(t), func(c model.Claim) bool { return c.OneWriter })
 }
 
-// cannotMove reports whether no successor could run beside a task on a draining node, and mustFreeVolume does not
-// stop it either: it shares a local volume, or reads one.
-func (s *survey) cannotMove(t *model.Task) bool {
+// sharesDrainedVolume reports whether a task on a draining node shares or reads a local volume. No successor can run
+// elsewhere, and mustFreeVolume does not stop it.
+func (s *survey) sharesDrainedVolume(t *model.Task) bool {
 	return s.Local != nil && s.onDrainingNode(t) && !s.writesAlone(t) &&
 		slices.ContainsFunc(s.claimsOf(t), func(c model.Claim) bool { return s.Local(c.Volume) })
 }
