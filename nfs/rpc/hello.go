@@ -28,7 +28,7 @@ var ErrRefused = errors.New("volume refused")
 var ErrFenced = fmt.Errorf("%w: fenced", ErrRefused)
 
 // ErrBadDisk is the refusal of a node that keeps no copies for now. It also is an ErrRefused.
-var ErrBadDisk = fmt.Errorf("%w: its disk hangs or fails", ErrRefused)
+var ErrBadDisk = fmt.Errorf("%w: its disk hangs or fails, or it stops", ErrRefused)
 
 // WriteHello sends the name of the connection's volume.
 func WriteHello(w io.Writer, volume string) error {

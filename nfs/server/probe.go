@@ -43,6 +43,10 @@ func (s *Server) writeProbe() {
 	for _, v := range s.openedAll() {
 		v.CheckDir()
 	}
+	if err := s.o.CheckDisk(); err != nil {
+		s.probed.Store(&err)
+		return
+	}
 	f, err := os.OpenFile(filepath.Join(s.dir, probeFile), os.O_CREATE|os.O_WRONLY|syscall.O_DSYNC, 0o600)
 	if err == nil {
 		_, err = f.Write(make([]byte, probeBytes))

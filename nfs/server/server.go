@@ -71,6 +71,8 @@ type Options struct {
 	Leads func(volume, node string) bool
 	// Blocks is store.Options.Others for every volume; nil: there are no other copies.
 	Blocks func(volume string, ino store.Ino, block uint64) iter.Seq[store.Block]
+	// CheckDisk returns an error if the directory is not on its disk. That is a DiskFault. nil: it always is.
+	CheckDisk func() error
 	// Delegate returns whether a client may have a volume for itself. Every node that may serve the volume later
 	// must know delegations. nil: it may.
 	Delegate func() bool
@@ -119,6 +121,7 @@ func Open(dir string, o Options) (*Server, error) {
 		return nil, err
 	}
 	s := &Server{dir: dir, o: o, ex: map[string]*export{}, bad: map[string]error{}, places: map[string]*place{}}
+	s.probed.Store(new(o.CheckDisk()))
 	for _, e := range entries {
 		if !volumeName.MatchString(e.Name()) {
 			if strings.HasPrefix(e.Name(), newPrefix) || strings.HasPrefix(e.Name(), oldPrefix) || strings.HasPrefix(e.Name(), gonePrefix) {
@@ -137,6 +140,9 @@ func Open(dir string, o Options) (*Server, error) {
 }
 
 func (o Options) withDefaults() Options {
+	if o.CheckDisk == nil {
+		o.CheckDisk = func() error { return nil }
+	}
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}

@@ -58,10 +58,10 @@ type worker struct {
 	fenced   map[string]absence        // by node id
 	busy     atomic.Pointer[time.Time] // since when reconcile has not succeeded; nil: it has
 
-	mu      sync.Mutex // held while the volume is opened, closed or handed over
-	claimed bool       // claim has succeeded, and the volume was not opened since
-	began   bool       // it has tried to open the volume
-	unsure  bool       // the volume was closed, and its log has not been compared with those of the copies since
+	mu       sync.Mutex // held while the volume is opened, closed or handed over
+	claimed  bool       // claim has succeeded, and the volume was not opened since
+	began    bool       // it has tried to open the volume
+	replayed bool       // the volume was closed, and has not been claimed since
 }
 
 // run returns when the volume was removed, or ctx ends.
@@ -125,7 +125,7 @@ func (w *worker) open(ctx context.Context, stay bool) (done bool) {
 	if !v.shallServe(vol) {
 		return true
 	}
-	if w.unsure = w.unsure && v.isBehind(ctx, vol); w.unsure {
+	if w.replayed && v.isBehind(ctx, vol) {
 		v.passOn(ctx, vol, "another master has later changes than "+v.Node.Name)
 		return false
 	}
@@ -133,6 +133,7 @@ func (w *worker) open(ctx context.Context, stay bool) (done bool) {
 		v.Log.Info("cannot begin to serve a volume yet", "volume", w.identity, "err", err)
 		return false
 	}
+	w.replayed = false
 	w.fenced = nil // leases that have ended are not in the log
 	return w.lead(ctx, vol)
 }
@@ -149,7 +150,7 @@ func (w *worker) replay(ctx context.Context) {
 	defer all.Wait()
 	all.Go(func() {
 		defer done()
-		w.unsure = v.server.Replay(w.identity)
+		w.replayed = v.server.Replay(w.identity)
 	})
 	for sleep.For(replaying, replayTime) == nil {
 		if !v.sync(replaying) {
@@ -346,11 +347,14 @@ func (v *Service) Leave() {
 	for _, w := range v.workers.Range {
 		all.Go(func() error { return w.(*worker).leave(ctx) })
 	}
-	if v.isNeededForMajority(before) {
-		all.Go(func() error { return v.resign(ctx) })
-	}
 	handed := make(chan error, 1)
-	go func() { handed <- all.Wait() }()
+	go func() {
+		err := all.Wait()
+		if v.isNeededForMajority(before) {
+			err = errors.Join(err, v.resign(ctx))
+		}
+		handed <- err
+	}()
 	err := context.DeadlineExceeded
 	select {
 	case err = <-handed:
@@ -375,20 +379,19 @@ func (v *Service) isNeededForMajority(snap *state.Snapshot) bool {
 	return v.Node.Role == model.RoleMaster && rest > 0 && rest <= all/2
 }
 
-// resign returns when no primary that is up counts a copy of this master as complete any more. Without a majority
-// they could not store that it is lost, and would wait for it.
+// resign returns when the other masters need this one no more for their volumes: none counts a copy here as complete, and
+// each has claimed those that it was handed. Without a majority they could store neither, and apps would wait.
 func (v *Service) resign(ctx context.Context) error {
-	v.resigning.Store(true)
-	counted := func(vol *model.Volume) bool {
-		return vol.Primary != v.Node.ID && v.Alive(vol.Primary) && slices.Contains(vol.InSync, v.Node.ID)
+	needs := func(vol *model.Volume) bool {
+		return vol.Primary != v.Node.ID && v.Alive(vol.Primary) && (slices.Contains(vol.InSync, v.Node.ID) || vol.Handed && vol.Epoch == vol.Term)
 	}
-	for slices.ContainsFunc(slices.Collect(served(v.Store.Snapshot())), counted) {
+	for v.resigning.Store(true); ctx.Err() == nil; {
 		v.server.DisconnectCopies()
-		if err := sleep.For(ctx, lookEvery); err != nil {
-			return err
+		if sleep.For(ctx, lookEvery) == nil && !slices.ContainsFunc(slices.Collect(served(v.Store.Snapshot())), needs) {
+			return nil
 		}
 	}
-	return nil
+	return ctx.Err()
 }
 
 // reclaimTime is how long a node that stops lets its own mounts reach the next primary. Else other nodes would wait for them.
@@ -431,6 +434,9 @@ func (v *Service) lead(vol *model.Volume) error {
 	if !slices.Contains(v.server.Volumes(), id) {
 		if vol.Term > 0 || len(others(vol.InSync, v.Node.ID)) > 0 || v.had(id) || v.restored(id) {
 			return v.gone(vol)
+		}
+		if err := v.checkDisk("volumes"); err != nil {
+			return err
 		}
 		if err := v.server.CreateVolume(id, server.VolumeOptions{Mode: cmp.Or(vol.Mode, 0o777), UID: vol.UID, GID: vol.GID}); err != nil {
 			return err

@@ -455,6 +455,11 @@ func TestMasterThatTakesTheMajorityGivesItsCopiesUp(t *testing.T) {
 			t.Errorf("with %d masters, complete are %v", len(names), volume().InSync)
 		}
 	}
+	c := commandtest.New()
+	all, volume := masters(t, c, "mm1", "mm2"), replicated(t, c, "data")
+	if all["mm1"].Leave(); volume().Primary != "id-mm2" || volume().Epoch == volume().Term || len(volume().InSync) != 1 {
+		t.Errorf("the primary has stopped before the next one could store all: %+v", volume())
+	}
 }
 
 // The leader asks ten times a second, for as long as the primary is lost.

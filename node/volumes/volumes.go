@@ -100,6 +100,7 @@ func Open(c Config) (*Service, error) {
 		return nil, err
 	}
 	v.server, err = server.Open(c.Node.Dir("volumes"), server.Options{Log: c.Log, Reserve: reserve(disk.Size), Authorize: v.authorize, Users: v.users, Alive: c.Alive, Writes: v.writes, Copies: v.copies, Leads: v.leads, Blocks: v.blocks,
+		CheckDisk: func() error { return v.checkDisk("volumes") },
 		Delegate: func() bool {
 			return command.ClusterLevel(c.Store.Snapshot()) >= command.LevelVolumeDelegations
 		}})
