@@ -77,10 +77,8 @@ func (n *Node) boot(ctx context.Context) string {
 	return strings.TrimSpace(string(id))
 }
 
-// goodbye tells the cluster that this node stops normally and that its
-// containers keep running, so that they are not replaced for a while. Before that, it
-// ends its backups and hands its volumes to other masters. If the machine shuts down, it stops the containers while
-// they still reach their volumes.
+// goodbye prepares an orderly stop: it ends the node's backups, and hands its volumes to other masters. Containers keep
+// running, unless the machine shuts down: then they are stopped while they still reach their volumes.
 func (n *Node) goodbye() {
 	if n.voter != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), endBackupsTime)
@@ -89,9 +87,16 @@ func (n *Node) goodbye() {
 	}
 	if n.agent != nil && shutsDown() {
 		n.log.Info("the machine shuts down; stopping its tasks")
+		n.reportStop()
 		n.agent.Shutdown()
+	} else {
+		defer n.reportStop()
 	}
 	n.volumes.Leave()
+}
+
+// reportStop tells the cluster that this node stops normally, so that it gets no new tasks, and keeps its own for a while.
+func (n *Node) reportStop() {
 	if !n.cfg.RunsApps() || command.ClusterLevel(n.store.Snapshot()) < 3 {
 		return
 	}

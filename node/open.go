@@ -64,6 +64,9 @@ func (n *Node) openData(context.Context) error {
 	if err := levels.Check(n.cfg); err != nil {
 		return err
 	}
+	if err := os.Chmod(n.cfg.Data, 0o700); err != nil { // all users may enter the root of a new disk, and volumes are mounted below it
+		return err
+	}
 	n.part("data directory", func(ctx context.Context) error {
 		defer lock.Close()
 		<-ctx.Done()

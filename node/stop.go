@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"appliance/node/agent"
 	"appliance/node/config"
 	"appliance/node/handover"
 	"appliance/node/levels"
@@ -29,7 +30,7 @@ func Start(ctx context.Context, data, run, version, level string) error {
 	if err != nil {
 		return err
 	}
-	err = bounded(ctx, stopGrace, func() error {
+	err = bounded(ctx, agent.ShutdownTime+stopGrace, func() error { // Run limits its parts to the second
 		c, err := config.Load(data, run)
 		if err != nil {
 			return err

@@ -12,18 +12,21 @@ import (
 	"strconv"
 	"strings"
 
+	"appliance/node/handover"
 	"appliance/raft/durable"
 	"appliance/raft/model"
 )
 
 // unit is the systemd service. KillMode=process keeps the containers running when
-// it stops. With NotifyAccess=main another process can continue for the main one. At a shutdown it stops before Docker,
-// so that it can stop the containers there.
+// it stops. With NotifyAccess=main another process can continue for the main one. It stops before
+// container engines and disks, since it stops the apps at a shutdown; and it is started again however often it fails, as
+// while a disk or the address is missing.
 const unit = `[Unit]
 Description=appliance node
 After=network-online.target
-After=docker.service
+After=docker.service containerd.service remote-fs.target var-lib-appliance.mount var-lib-appliance-volumes.mount var-lib-appliance-local.mount
 Wants=network-online.target
+StartLimitIntervalSec=0
 
 [Service]
 ExecStart=%[1]s run
@@ -31,6 +34,7 @@ ExecReload=%[1]s upgrade install
 NotifyAccess=main
 Restart=always
 RestartSec=1
+TimeoutStopSec=90
 KillMode=process
 Delegate=yes
 TasksMax=infinity
@@ -90,7 +94,7 @@ func systemctl(ctx context.Context, calls ...[]string) error {
 // next upgrade can use what is new in it. This process is of the service then.
 func renewUnit(ctx context.Context) error {
 	self, err := os.Executable()
-	if err != nil || os.Getenv("SYSTEMD_EXEC_PID") != strconv.Itoa(os.Getpid()) {
+	if first := os.Getenv("SYSTEMD_EXEC_PID"); err != nil || first == "" || first != strconv.Itoa(os.Getpid()) && !handover.IsSuccessor() {
 		return err
 	}
 	now := fmt.Appendf(nil, unit, self)
@@ -108,7 +112,7 @@ func renewUnit(ctx context.Context) error {
 
 // isEarlierUnit reports whether a text is what an earlier version has written instead of now.
 func isEarlierUnit(text, now []byte) bool {
-	for _, added := range []string{`After=docker.service`, `(ExecReload|NotifyAccess)=.*`} { // the latest first
+	for _, added := range []string{`(After=docker|StartLimitIntervalSec=|TimeoutStopSec=).*`, `(ExecReload|NotifyAccess)=.*`} { // the latest first
 		if now = regexp.MustCompile(`(?m)^`+added+`\n`).ReplaceAll(now, nil); bytes.Equal(text, now) {
 			return true
 		}

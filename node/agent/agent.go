@@ -139,6 +139,11 @@ var tables = []string{state.Tasks.Name, state.Releases.Name, state.Nodes.Name}
 
 // Run runs the tasks until ctx ends. Their containers continue after that. It may be called once.
 func (a *Agent) Run(ctx context.Context) error {
+	var reporting sync.WaitGroup
+	defer reporting.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	reporting.Go(func() { a.report.run(ctx) })
 	err := a.run(ctx)
 	if close(a.idle); err == nil {
 		<-ctx.Done()
@@ -146,13 +151,12 @@ func (a *Agent) Run(ctx context.Context) error {
 	return err
 }
 
-// run is Run, but also returns for Shutdown.
+// run runs the workers until ctx ends, or Shutdown is called.
 func (a *Agent) run(ctx context.Context) error {
 	defer a.wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(a.halted, cancel)()
-	a.wg.Go(func() { a.report.run(ctx) })
 	if err := a.resume(ctx); err != nil {
 		return err
 	}

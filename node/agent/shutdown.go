@@ -6,21 +6,22 @@ import (
 	"sync"
 	"time"
 
+	"appliance/raft/sleep"
 	"appliance/sched/runtime"
 )
 
 const (
-	// shutdownTime limits Shutdown. systemd gives a service 90 s to stop, and the node needs the rest.
-	shutdownTime = 55 * time.Second
+	// ShutdownTime limits Shutdown. systemd gives a service 90 s to stop, and the node needs the rest.
+	ShutdownTime = 55 * time.Second
 	// shutdownGrace limits the time from a task's stop signal to SIGKILL in it.
 	shutdownGrace = 45 * time.Second
 )
 
 // Shutdown stops all tasks at once because the machine shuts down, and makes their changes to volumes durable. Call it while
-// Run runs, and the node still passes on their requests to volumes. No task is started afterwards. None is reported as ended,
-// so the cluster and the next agent treat them as after any other reboot, and no app counts as failing.
+// Run runs, and the node still passes on their requests to volumes. No task is started afterwards. They are reported as not
+// ready, but not as ended: the cluster and the next agent treat them as after any other reboot, and no app counts as failing.
 func (a *Agent) Shutdown() {
-	ctx, cancel := context.WithTimeout(context.Background(), shutdownTime)
+	ctx, cancel := context.WithTimeout(context.Background(), ShutdownTime)
 	defer cancel()
 	a.halt()
 	select {
@@ -37,6 +38,8 @@ func (a *Agent) Shutdown() {
 
 // shutDown removes the container, too: a job that its signal has ended with code 0 must not count as completed.
 func (w *worker) shutDown(ctx context.Context) {
+	w.withdraw("its machine shuts down")
+	sleep.For(ctx, drainDelay)
 	err := w.eng.stop(ctx, min(w.grace(), shutdownGrace))
 	_ = w.a.save(ctx, &w.task, &w.spec, func(string) {}) // it is logged
 	if err == nil {

@@ -39,12 +39,12 @@ func TestShutdownLetsTasksSaveTheirData(t *testing.T) {
 			b.state("web.1", model.TaskRunning)
 			began := time.Now()
 			b.agent.Shutdown()
-			if _, err := os.Stat(unasked); time.Since(began) != tt.took || err == nil {
+			if _, err := os.Stat(unasked); time.Since(began).Round(drainDelay) != drainDelay+tt.took || err == nil {
 				t.Errorf("%s: it took %s; its last changes are saved: %v", name, time.Since(began), err != nil)
 			}
 			b.place("web.2")
 			time.Sleep(time.Minute)
-			if list, _ := b.engine.Open().List(t.Context(), nil); len(list) > 0 || !b.task("web.1").Live() {
+			if list, _ := b.engine.Open().List(t.Context(), nil); len(list) > 0 || !b.task("web.1").Live() || b.task("web.1").Ready(false) {
 				t.Errorf("%s: %d containers; the task is %s", name, len(list), b.task("web.1").Status.State)
 			}
 			b.stop()

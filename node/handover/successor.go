@@ -199,3 +199,6 @@ func notify(state string) error {
 	}
 	return err
 }
+
+// IsSuccessor reports whether this process was started to take over from another. Call it before Inherited.
+func IsSuccessor() bool { return os.Getenv(envLink) != "" }

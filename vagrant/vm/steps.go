@@ -345,14 +345,15 @@ func (t *test) powerCut(ctx context.Context, g *guest) error {
 		step{"appliance kv get before | grep backup && appliance kv put after cut", "has its cluster again"})
 }
 
-// saverSetup deploys an app that writes to its volume only when it is stopped. It uses the machine's shell.
+// saverSetup deploys an app that writes to its volume only when it is stopped, later than a stop of the node may take. It uses the machine's shell.
 const saverSetup = `set -e
 mkdir /root/saver
 cat >/root/saver/appliance.yaml <<END
 name: saver
 build: {files: {appliance.yaml: /empty}}
 app:
-  command: [/usr/bin/sh, -c, "trap 'sleep 2; echo saved >/data/exit; exit' TERM; : >/data/ready; while :; do sleep 1; done"]
+  command: [/usr/bin/sh, -c, "trap 'sleep 30; echo saved >/data/exit; exit' TERM; : >/data/ready; while :; do sleep 1; done"]
+  killGrace: 1m
   resources: {cpus: 0.1, mem: 64}
   volumes: [{name: saver, path: /data}, {hostPath: /usr, path: /usr, readOnly: true}, {hostPath: /usr/lib, path: /lib, readOnly: true},
     {hostPath: /usr/lib64, path: /lib64, readOnly: true}]
