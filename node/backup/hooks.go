@@ -102,51 +102,47 @@ func (w *writer) volumes(ctx context.Context) error {
 		apps = append(apps, hookedOf(w.then, a)...)
 		w.reportOutside(a.ID, specOf(w.then, a))
 	}
-	var copied []string
-	withHooks := func() error {
-		for len(apps) > 0 && !apps[0].done {
-			now := w.Store.Snapshot() // images and other volumes may have taken hours, and instances have moved
-			for i := range apps {
-				apps[i].locate(now)
+	for rest := slices.Collect(state.Volumes.All(w.then)); ; {
+		now := w.Store.Snapshot() // images and other volumes may have taken hours, and instances have moved or started
+		apps = append(w.scaledUp(now, apps, rest), apps...)
+		if len(apps) == 0 || apps[0].done {
+			if len(rest) == 0 {
+				return nil
 			}
-			var group []hooked
-			var names []string
-			group, names, apps = together(apps) // with those that are done, if an app that has started since shares a volume
-			if err := w.around(ctx, group, names); err != nil {
+			if err := w.volume(ctx, rest[0].Name); err != nil {
 				return err
 			}
-			copied = append(copied, names...)
-			for _, h := range group {
-				h.done = true
-				apps = append(apps, h)
-			}
-		}
-		return nil
-	}
-	err := withHooks()
-	for v := range state.Volumes.All(w.then) {
-		if err != nil || slices.Contains(copied, v.Name) {
+			rest = rest[1:]
 			continue
 		}
-		if late := w.scaledUp(v.Name); late != nil {
-			apps = append(late, apps...)
-			err = withHooks()
-		} else {
-			err = w.volume(ctx, v.Name)
+		for i := range apps {
+			apps[i].locate(now)
+		}
+		var group []hooked
+		var names []string
+		group, names, apps = together(apps) // with those that are done, if an app that has started since shares a volume
+		if err := w.around(ctx, group, names); err != nil {
+			return err
+		}
+		rest = slices.DeleteFunc(rest, func(v *model.Volume) bool { return slices.Contains(names, v.Name) })
+		for _, h := range group {
+			h.done = true
+			apps = append(apps, h)
 		}
 	}
-	return err
 }
 
-// scaledUp returns the instances with hooks that use a volume now, of apps that had none when the backup began.
-func (w *writer) scaledUp(volume string) (late []hooked) {
-	now := w.Store.Snapshot()
+// scaledUp returns the instances with hooks that use one of some volumes now and are not known yet, of apps that had no
+// instances when the backup began.
+func (w *writer) scaledUp(now *state.Snapshot, known []hooked, volumes []*model.Volume) (late []hooked) {
 	for a := range state.Apps.All(now) {
 		if was := state.Apps.Get(w.then, a.ID); was != nil && was.Instances > 0 {
 			continue
 		}
 		for _, h := range hookedOf(now, a) {
-			if h.locate(now); slices.Contains(h.volumes, volume) {
+			h.locate(now)
+			if slices.ContainsFunc(volumes, func(v *model.Volume) bool { return slices.Contains(h.volumes, v.Name) }) &&
+				!slices.ContainsFunc(known, func(k hooked) bool { return k.name() == h.name() }) {
 				late = append(late, h)
 			}
 		}

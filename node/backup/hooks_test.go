@@ -184,29 +184,37 @@ func TestAppThatStartsDuringABackup(t *testing.T) {
 }
 
 func TestAppThatIsScaledUpDuringABackup(t *testing.T) {
-	m := newMaster(t, "m")
-	m.Must(&command.RegisterNode{Node: model.Node{ID: "id-agent", Name: "agent", Role: model.RoleAgent, Addr: "10.0.0.9", Status: model.NodeReady, Level: command.Speaks}})
-	deploy := func(app string, instances int) {
-		m.Deploy(model.AppSpec{ID: "/test/" + app, Instances: instances, Explicit: true, Volumes: []model.VolumeMount{{Name: app, Path: "/data"}},
-			Backup: &model.BackupHooks{Before: []string{"+" + app}}})
-	}
-	for instances, app := range []string{"idle", "runs"} {
-		m.volume(t, app, "text")
-		deploy(app, instances)
-	}
-	m.Run("runs.1", "/test/runs", "agent")
-	var did []string
-	m.Volumes = copier{m.Volumes, &did}
-	m.Exec = func(_ context.Context, _ *model.Task, _ uint64, args []string, _ io.Writer) (int, error) {
-		if did = append(did, args[0]); len(did) == 1 {
-			deploy("idle", 1)
-			m.Run("idle.1", "/test/idle", "agent")
+	for volume, want := range map[string]string{
+		"a":   "+a, copy a, +b, copy b, copy own", // that is copied already
+		"b":   "+a, copy a, +late, +b, copy b, copy own",
+		"own": "+a, copy a, +late, copy own, +b, copy b",
+	} {
+		m := newMaster(t, "m")
+		m.Must(&command.RegisterNode{Node: model.Node{ID: "id-agent", Name: "agent", Role: model.RoleAgent, Addr: "10.0.0.9", Status: model.NodeReady, Level: command.Speaks}})
+		deploy := func(app, volume string, instances int) {
+			m.Deploy(model.AppSpec{ID: "/test/" + app, Instances: instances, Explicit: true, Volumes: []model.VolumeMount{{Name: volume, Path: "/data", Shared: true}},
+				Backup: &model.BackupHooks{Before: []string{"+" + app}}})
+			if instances > 0 {
+				m.Run(app+".1", "/test/"+app, "agent")
+			}
 		}
-		return 0, nil
-	}
-	m.create(t, Place{Repository: t.TempDir(), Password: "correct horse"}, 0)
-	if want := []string{"+runs", "copy runs", "+idle", "copy idle"}; !slices.Equal(did, want) {
-		t.Errorf("%q, want %q", did, want)
+		for _, name := range []string{"a", "b", "own"} {
+			m.volume(t, name, "text")
+		}
+		deploy("a", "a", 1)
+		deploy("b", "b", 1)
+		deploy("late", volume, 0)
+		var did []string
+		m.Volumes = copier{m.Volumes, &did}
+		m.Exec = func(_ context.Context, _ *model.Task, _ uint64, args []string, _ io.Writer) (int, error) {
+			if did = append(did, args[0]); len(did) == 1 {
+				deploy("late", volume, 1)
+			}
+			return 0, nil
+		}
+		if m.create(t, Place{Repository: t.TempDir(), Password: "correct horse"}, 0); strings.Join(did, ", ") != want {
+			t.Errorf("with volume %s: %q, want %s", volume, did, want)
+		}
 	}
 }
 
