@@ -86,13 +86,26 @@ func (n *Node) goodbye() {
 		n.api.EndBackups(ctx)
 	}
 	if n.agent != nil && shutsDown() {
-		n.log.Info("the machine shuts down; stopping its tasks")
 		n.reportStop()
-		n.agent.Shutdown()
+		n.stopTasks()
 	} else {
 		defer n.reportStop()
 	}
 	n.volumes.Leave()
+}
+
+// unmountTime limits how long stopTasks waits for the servers of volumes after the tasks have ended.
+const unmountTime = 5 * time.Second
+
+// stopTasks stops the tasks and unmounts their volumes. Once this process has ended, systemd would wait for each mount.
+func (n *Node) stopTasks() {
+	n.log.Info("the machine shuts down; stopping its tasks")
+	n.agent.Shutdown()
+	ctx, cancel := context.WithTimeout(context.Background(), unmountTime)
+	defer cancel()
+	if err := bounded(ctx, 0, func() error { return n.volumes.UnmountAll(ctx) }); err != nil {
+		n.log.Warn("cannot unmount all volumes before the machine shuts down", "err", err)
+	}
 }
 
 // reportStop tells the cluster that this node stops normally, so that it gets no new tasks, and keeps its own for a while.
@@ -118,7 +131,7 @@ func shutsDown() bool {
 	return strings.TrimSpace(string(out)) == "stopping"
 }
 
-// endBackupsTime is what stopGrace leaves for them. A backup that needs longer ends like one of a lost master.
+// endBackupsTime limits the wait for them. A backup that needs longer ends like one of a lost master.
 const endBackupsTime = 3 * time.Second
 
 // goodbyeTime limits the attempt, which fails without a leader.

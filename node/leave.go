@@ -35,6 +35,9 @@ func leave(data, run string, resetKernel func() error) error {
 	defer lock.Close()
 	c, err := config.Load(data, run)
 	if err == nil {
+		if err := volumes.RequireDisks(c); err != nil { // its data would stay
+			return err
+		}
 		if err := volumes.Abandon(c); err != nil {
 			return err
 		}

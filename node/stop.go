@@ -16,6 +16,8 @@ const (
 	// stopGrace limits an orderly stop: a part that waits for a disk or a peer must not
 	// delay systemd. Visitors have 15 s, after volumes and the VIP were handed over.
 	stopGrace = 25 * time.Second
+	// rebootGrace limits a stop with all that goodbye may do before it, if the machine shuts down. systemd waits 120 s.
+	rebootGrace = agent.ShutdownTime + 20*time.Second + stopGrace
 	// hungGrace limits the stop because of a disk that hangs. Until the process has ended,
 	// the others see open connections.
 	hungGrace = 500 * time.Millisecond
@@ -30,7 +32,7 @@ func Start(ctx context.Context, data, run, version, level string) error {
 	if err != nil {
 		return err
 	}
-	err = bounded(ctx, agent.ShutdownTime+stopGrace, func() error { // Run limits its parts to the second
+	err = bounded(ctx, rebootGrace, func() error {
 		c, err := config.Load(data, run)
 		if err != nil {
 			return err

@@ -164,7 +164,7 @@ func TestScheduleDeletesNoBackupsByDefault(t *testing.T) {
 func TestEarlierUnitsAreRecognized(t *testing.T) {
 	now := fmt.Sprintf(unit, "/bin/appliance")
 	before := "[Unit]\nDescription=appliance node\nAfter=network-online.target\nWants=network-online.target\n" +
-		strings.Replace(now[strings.Index(now, "\n[Service]"):], "TimeoutStopSec=90\n", "", 1)
+		strings.Replace(now[strings.Index(now, "\n[Service]"):], "TimeoutStopSec=120\n", "", 1)
 	first := strings.Replace(before, "ExecReload=/bin/appliance upgrade install\nNotifyAccess=main\n", "", 1)
 	for text, want := range map[string]bool{now: false, before: true, first: true, strings.Replace(before, "upgrade install", "status", 1): false} {
 		if isEarlierUnit([]byte(text), []byte(now)) != want {

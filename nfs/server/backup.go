@@ -61,6 +61,9 @@ func (s *Server) Restore(name string) (*Restored, error) {
 	if !volumeName.MatchString(name) {
 		return nil, badName(name)
 	}
+	if err := s.o.CheckDisk(); err != nil {
+		return nil, err
+	}
 	r := &Restored{server: s, name: name, dir: filepath.Join(s.dir, newPrefix+name)}
 	if err := os.RemoveAll(r.dir); err != nil {
 		return nil, err

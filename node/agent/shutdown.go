@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	// ShutdownTime limits Shutdown. systemd gives a service 90 s to stop, and the node needs the rest.
+	// ShutdownTime limits Shutdown. The service has two minutes to stop, and the node needs the rest.
 	ShutdownTime = 55 * time.Second
-	// shutdownGrace limits the time from a task's stop signal to SIGKILL in it.
-	shutdownGrace = 45 * time.Second
+	// maxShutdownGrace limits the time from a task's stop signal to SIGKILL in it.
+	maxShutdownGrace = 45 * time.Second
 )
 
 // Shutdown stops all tasks at once because the machine shuts down, and makes their changes to volumes durable. Call it while
@@ -40,7 +40,7 @@ func (a *Agent) Shutdown() {
 func (w *worker) shutDown(ctx context.Context) {
 	w.withdraw("its machine shuts down")
 	sleep.For(ctx, drainDelay)
-	err := w.eng.stop(ctx, min(w.grace(), shutdownGrace))
+	err := w.eng.stop(ctx, min(w.grace(), maxShutdownGrace))
 	_ = w.a.save(ctx, &w.task, &w.spec, func(string) {}) // it is logged
 	if err == nil {
 		err = w.eng.remove(ctx)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"appliance/raft/model"
+	"appliance/raft/sleep"
 	"appliance/sched/runtime/fake"
 )
 
@@ -16,7 +17,7 @@ func TestShutdownLetsTasksSaveTheirData(t *testing.T) {
 	for name, tt := range map[string]struct{ grace, needs, took time.Duration }{
 		"in time":       {10 * time.Second, 3 * time.Second, 3 * time.Second},
 		"too slowly":    {10 * time.Second, time.Hour, 10 * time.Second},
-		"with no hurry": {time.Hour, time.Hour, shutdownGrace},
+		"with no hurry": {time.Hour, time.Hour, maxShutdownGrace},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			b := newBench(t)
@@ -26,11 +27,9 @@ func TestShutdownLetsTasksSaveTheirData(t *testing.T) {
 				case <-p.Signals:
 				case <-ctx.Done():
 				}
-				select {
-				case <-time.After(tt.needs):
-				case <-ctx.Done():
-				}
+				time.Sleep(time.Second)
 				_ = os.WriteFile(unasked, nil, 0o600)
+				_ = sleep.For(ctx, tt.needs-time.Second)
 				return 0
 			})
 			b.start()

@@ -62,7 +62,7 @@ func (v *Service) makeLocal(ctx context.Context, vol *model.Volume) (string, err
 		return "", model.Errorf(model.CodeConflict, "volume %s is on the disk of another node", vol.Name)
 	}
 	id, dir := vol.Identity(), v.localRoot(vol)
-	if err := cmp.Or(v.checkDisk("local"), v.checkLocalData(vol)); err != nil {
+	if err := cmp.Or(requireDisk(v.Node, "local"), v.checkLocalData(vol)); err != nil {
 		return "", err
 	}
 	if err := os.MkdirAll(v.Node.Dir("local"), 0o700); err != nil {

@@ -1,28 +1,48 @@
 package volumes
 
 import (
+	"cmp"
 	"os"
 
 	"golang.org/x/sys/unix"
 
+	"appliance/node/config"
 	"appliance/raft/durable"
 	"appliance/raft/model"
 )
 
-// checkDisk returns an error if a directory of the node, "volumes" or "local", has been on a disk of its own, and is not now.
-// What is stored there meanwhile would be covered by older data when that disk returns.
-func (v *Service) checkDisk(name string) error {
-	dir, mark := v.Node.Dir(name), v.Node.Dir(name+".disk")
+// requireDisk returns an error if a directory of the node, "volumes" or "local", has been on a disk of its own, and is not
+// now. What is stored there meanwhile would be covered by older data when that disk returns. If it finds such a disk, it
+// records that in the data directory.
+func requireDisk(node config.Config, name string) error {
+	dir, mark := node.Dir(name), node.Dir(name+".disk")
 	var own, data unix.Stat_t
-	separate := unix.Stat(dir, &own) == nil && unix.Stat(v.Node.Data, &data) == nil && own.Dev != data.Dev
+	err := cmp.Or(unix.Stat(dir, &own), unix.Stat(node.Data, &data))
+	if err != nil && err != unix.ENOENT {
+		return &os.PathError{Op: "stat", Path: dir, Err: err}
+	}
+	separate := err == nil && own.Dev != data.Dev
 	switch _, err := os.Stat(mark); {
 	case err == nil && !separate:
-		return model.Errorf(model.CodeUnavailable, "the disk for %s is not mounted on %s", dir, v.Node.Name).
-			Try("mount it, or a new one; to go on without a disk of its own, there: rm %s", mark)
+		return model.Errorf(model.CodeUnavailable, "the disk for %s is not mounted on %s", dir, node.Name).Because("that directory has had one of its own").
+			Try("mount it, or a new one; to go on without, there: rm %s", mark)
 	case os.IsNotExist(err) && separate:
-		if err := durable.Write(mark, nil); err != nil {
-			v.Log.Warn("cannot record that volumes have a disk of their own", "dir", dir, "err", err)
-		}
+		_ = durable.Write(mark, nil) // or the next call does
 	}
 	return nil
+}
+
+// RequireDisks returns an error if a disk that the node has had for its volumes is not mounted.
+func RequireDisks(node config.Config) error {
+	return cmp.Or(requireDisk(node, "local"), requireDisk(node, "volumes"))
+}
+
+// checkDisk implements server.Options.CheckDisk. A disk that comes late may be from before a recovery of the cluster.
+func (v *Service) checkDisk() error {
+	err := requireDisk(v.Node, "volumes")
+	if err == nil && v.diskMissing.Load() {
+		err = v.server.Recovered(v.Generation)
+	}
+	v.diskMissing.Store(err != nil)
+	return err
 }

@@ -11,10 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"appliance/node/config"
+	"appliance/raft/command"
 	"appliance/raft/command/commandtest"
 	"appliance/raft/model"
 	"appliance/raft/mounts"
 	"appliance/raft/needs"
+	"appliance/raft/state"
 )
 
 // The machine has booted without a disk that has "nofail" in /etc/fstab.
@@ -29,8 +31,12 @@ func TestNothingIsStoredInTheMountPointOfADisk(t *testing.T) {
 			}
 		}
 	}
+	c := commandtest.New()
+	for _, name := range []string{"first", "second"} {
+		c.Must(&command.PutVolume{Volume: model.Volume{Name: name, Primary: node.ID, InSync: []string{node.ID}}})
+	}
 	open := func() *Service {
-		v, err := Open(Config{Node: node, Store: commandtest.New().Store, Log: slog.New(slog.DiscardHandler)})
+		v, err := Open(Config{Node: node, Store: c.Store, Log: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -39,7 +45,8 @@ func TestNothingIsStoredInTheMountPointOfADisk(t *testing.T) {
 	}
 	use := func(v *Service, name string) (errs []error) {
 		_, local := v.makeLocal(t.Context(), &model.Volume{Name: "local-" + name, Primary: node.ID, Local: true})
-		return []error{local, v.lead(&model.Volume{Name: name, Primary: node.ID}), v.server.DiskFault()}
+		_, restore := v.server.Restore("restored")
+		return []error{local, restore, RequireDisks(node), v.lead(state.Volumes.Get(c.Store.Snapshot(), name)), v.server.DiskFault()}
 	}
 	mount()
 	if err := errors.Join(append(use(open(), "first"), mounts.DetachBelow(node.Data))...); err != nil {

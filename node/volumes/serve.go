@@ -347,14 +347,11 @@ func (v *Service) Leave() {
 	for _, w := range v.workers.Range {
 		all.Go(func() error { return w.(*worker).leave(ctx) })
 	}
+	if v.isNeededForMajority(before) {
+		all.Go(func() error { return v.resign(ctx) })
+	}
 	handed := make(chan error, 1)
-	go func() {
-		err := all.Wait()
-		if v.isNeededForMajority(before) {
-			err = errors.Join(err, v.resign(ctx))
-		}
-		handed <- err
-	}()
+	go func() { handed <- all.Wait() }()
 	err := context.DeadlineExceeded
 	select {
 	case err = <-handed:
@@ -383,9 +380,13 @@ func (v *Service) isNeededForMajority(snap *state.Snapshot) bool {
 // each has claimed those that it was handed. Without a majority they could store neither, and apps would wait.
 func (v *Service) resign(ctx context.Context) error {
 	needs := func(vol *model.Volume) bool {
-		return vol.Primary != v.Node.ID && v.Alive(vol.Primary) && (slices.Contains(vol.InSync, v.Node.ID) || vol.Handed && vol.Epoch == vol.Term)
+		if vol.Primary == v.Node.ID { // it is being handed over, if it can be
+			return slices.ContainsFunc(others(vol.InSync, v.Node.ID), v.Alive)
+		}
+		return v.Alive(vol.Primary) && (slices.Contains(vol.InSync, v.Node.ID) || vol.Handed && vol.Epoch == vol.Term)
 	}
-	for v.resigning.Store(true); ctx.Err() == nil; {
+	v.resigning.Store(true)
+	for ctx.Err() == nil {
 		v.server.DisconnectCopies()
 		if sleep.For(ctx, lookEvery) == nil && !slices.ContainsFunc(slices.Collect(served(v.Store.Snapshot())), needs) {
 			return nil
@@ -434,9 +435,6 @@ func (v *Service) lead(vol *model.Volume) error {
 	if !slices.Contains(v.server.Volumes(), id) {
 		if vol.Term > 0 || len(others(vol.InSync, v.Node.ID)) > 0 || v.had(id) || v.restored(id) {
 			return v.gone(vol)
-		}
-		if err := v.checkDisk("volumes"); err != nil {
-			return err
 		}
 		if err := v.server.CreateVolume(id, server.VolumeOptions{Mode: cmp.Or(vol.Mode, 0o777), UID: vol.UID, GID: vol.GID}); err != nil {
 			return err

@@ -41,12 +41,13 @@ type Service struct {
 
 	current atomic.Bool // the state was current at least once since the start
 
-	damage    atomic.Pointer[[]doctor.Damage]      // see Damaged
-	faulty    atomic.Pointer[[]doctor.VolumeFault] // see Faults
-	quotas    atomic.Pointer[[]doctor.Quota]       // see Quotas
-	copying   atomic.Int32                         // requests for files, see Files
-	resigning atomic.Bool                          // no copy is kept any more
-	leaving   atomic.Bool                          // no volume is served any more
+	damage      atomic.Pointer[[]doctor.Damage]      // see Damaged
+	faulty      atomic.Pointer[[]doctor.VolumeFault] // see Faults
+	quotas      atomic.Pointer[[]doctor.Quota]       // see Quotas
+	copying     atomic.Int32                         // requests for files, see Files
+	diskMissing atomic.Bool                          // at the last checkDisk
+	resigning   atomic.Bool                          // no copy is kept any more
+	leaving     atomic.Bool                          // no volume is served any more
 
 	workers  sync.Map // identity -> *worker
 	failures sync.Map // identity -> why this master could not begin to serve the volume
@@ -95,12 +96,13 @@ func diskOf(node config.Config) string {
 func Open(c Config) (*Service, error) {
 	v := &Service{Config: c}
 	v.findOrphans()
+	_ = requireDisk(c.Node, "local") // only to record it; a task that needs it gets the error
 	disk, err := doctor.ReadDisk(diskOf(c.Node))
 	if err != nil {
 		return nil, err
 	}
 	v.server, err = server.Open(c.Node.Dir("volumes"), server.Options{Log: c.Log, Reserve: reserve(disk.Size), Authorize: v.authorize, Users: v.users, Alive: c.Alive, Writes: v.writes, Copies: v.copies, Leads: v.leads, Blocks: v.blocks,
-		CheckDisk: func() error { return v.checkDisk("volumes") },
+		CheckDisk: v.checkDisk,
 		Delegate: func() bool {
 			return command.ClusterLevel(c.Store.Snapshot()) >= command.LevelVolumeDelegations
 		}})
@@ -403,6 +405,20 @@ func (v *Service) unmountUnused(ctx context.Context, m mount.Spec) error {
 	}
 	v.writers.Delete(m.Volume)
 	return mount.Unmount(ctx, v.stateDir(), m.Target)
+}
+
+// UnmountAll unmounts the volumes that masters serve, when no task runs any more. So other nodes need not wait for the leases
+// of this one. While a server is away, it may not return when ctx ends.
+func (v *Service) UnmountAll(ctx context.Context) error {
+	mounts, err := mount.List(v.stateDir())
+	var all errgroup.Group
+	for _, m := range mounts {
+		all.Go(func() error {
+			defer v.lockMount(m.Volume)()
+			return mount.Unmount(ctx, v.stateDir(), m.Target)
+		})
+	}
+	return errors.Join(err, all.Wait())
 }
 
 // lockMount locks the mount of one volume: to unmount it may take seconds, for which others shall not wait.

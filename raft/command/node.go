@@ -212,8 +212,8 @@ func (c *SetNodeStatus) apply(tx *state.Tx, index uint64) (any, *model.Error) {
 	return nil, nil
 }
 
-// SayGoodbye is the last command of a node whose process stops normally: its
-// containers keep running, and the process is expected to start again.
+// SayGoodbye is the command of a node whose process stops normally: its containers keep running, unless
+// the machine shuts down, and the process is expected to start again.
 type SayGoodbye struct {
 	Node string    `json:"node"`
 	At   time.Time `json:"at"`
