@@ -106,9 +106,6 @@ func (t *test) firstMaster(ctx context.Context, g *guest) error {
 	if err := t.powerCut(ctx, g); err != nil {
 		return err
 	}
-	if err := t.saveAtShutdown(ctx, g); err != nil {
-		return err
-	}
 	return t.steps(ctx, g, []step{
 		{"systemctl is-active appliance-backup.timer && systemctl list-timers --no-pager appliance-backup.timer | grep appliance-backup.service", "its timer is active"},
 		{"systemctl start appliance-backup.service && appliance backup list /var/backup --password-file /root/password --json | grep -c '\"id\"' | grep -x 2", "its service has made the second backup"},
@@ -333,42 +330,45 @@ func (t *test) loseMaster(ctx context.Context) (string, error) {
 	return "", fmt.Errorf("no master serves %s: %v", volume, volumes)
 }
 
-// reboot shuts the machine down while it uses a volume, and starts it again.
+// saver is an app that writes to its volume when it is stopped, later than a stop of the node may take. It uses the shell
+// of the machine whose name is filled in.
+const saver = `name: saver
+build: {files: {appliance.yaml: /empty}}
+app:
+  command: [/usr/bin/sh, -c, "trap 'sleep 30; echo saved >/data/exit; exit' TERM; : >/data/ready; while :; do sleep 1; done"]
+  killGrace: 1m
+  constraints: [{attribute: hostname, operator: IS, value: %s}]
+  resources: {cpus: 0.1, mem: 64}
+  volumes: [{name: saver, path: /data}, {hostPath: /usr, path: /usr, readOnly: true}, {hostPath: /usr/lib, path: /lib, readOnly: true},
+    {hostPath: /usr/lib64, path: /lib64, readOnly: true}]
+`
+
+// reboot shuts the machine down while it uses volumes, and starts it again.
 func (t *test) reboot(ctx context.Context, g *guest) error {
-	return t.restart(ctx, g, step{"systemctl reboot", "shut down with a volume in use"},
-		step{"grep -q ' nfs4 ' /proc/mounts && appliance ps | grep -q vm1.*ready", "runs Notejam again"})
+	dir := t.file("saver")
+	if err := errors.Join(os.MkdirAll(dir, 0o755), os.WriteFile(dir+"/appliance.yaml", fmt.Appendf(nil, saver, g.name), 0o644)); err != nil {
+		return err
+	}
+	for _, args := range [][]string{{"build", dir}, {"deploy", "saver", "--env", "test"}, {"volumes", "ls", "saver:/ready"}} {
+		if err := eventually(ctx, time.Minute, func() error { _, err := t.cluster(ctx, args...); return err }); err != nil {
+			return err
+		}
+	}
+	if err := t.restart(ctx, g, step{"systemctl reboot", "shut down with volumes in use"},
+		step{"grep -q ' nfs4 ' /proc/mounts && appliance ps | grep -q notejam.*vm1.*ready", "runs Notejam again"}); err != nil {
+		return err
+	}
+	if out, err := t.cluster(ctx, "volumes", "cp", "saver:/exit", "-"); err != nil || !strings.Contains(out, "saved") {
+		return fmt.Errorf("what an app has written at the shutdown is missing: %w", err)
+	}
+	t.say("%s: an app has saved its data 30 s after its signal", g.name)
+	return nil
 }
 
 // powerCut resets the machine of firstMaster, which loses what was not synced.
 func (t *test) powerCut(ctx context.Context, g *guest) error {
 	return t.restart(ctx, g, step{"sync /root/password; (sleep 1; echo b >/proc/sysrq-trigger) >/dev/null 2>&1 </dev/null &", "lost power"},
 		step{"appliance kv get before | grep backup && appliance kv put after cut", "has its cluster again"})
-}
-
-// saverSetup deploys an app that writes to its volume only when it is stopped, later than a stop of the node may take. It uses the machine's shell.
-const saverSetup = `set -e
-mkdir /root/saver
-cat >/root/saver/appliance.yaml <<END
-name: saver
-build: {files: {appliance.yaml: /empty}}
-app:
-  command: [/usr/bin/sh, -c, "trap 'sleep 30; echo saved >/data/exit; exit' TERM; : >/data/ready; while :; do sleep 1; done"]
-  killGrace: 1m
-  resources: {cpus: 0.1, mem: 64}
-  volumes: [{name: saver, path: /data}, {hostPath: /usr, path: /usr, readOnly: true}, {hostPath: /usr/lib, path: /lib, readOnly: true},
-    {hostPath: /usr/lib64, path: /lib64, readOnly: true}]
-END
-appliance build /root/saver
-appliance deploy saver --env test
-appliance volumes ls saver | grep ready`
-
-// saveAtShutdown reboots the machine of firstMaster, which serves its own volumes and mounts them with FUSE.
-func (t *test) saveAtShutdown(ctx context.Context, g *guest) error {
-	if err := t.steps(ctx, g, []step{{saverSetup, "an app will save its data when it is stopped"}}); err != nil {
-		return err
-	}
-	return t.restart(ctx, g, step{"systemctl reboot", "shut down"},
-		step{"appliance volumes cp saver:/exit - | grep -a saved && appliance ps | grep saver.*ready", "the app has saved it, and runs again"})
 }
 
 // restart ends a machine with one step, starts it, and waits until another one succeeds.
