@@ -103,7 +103,7 @@ func (n *Node) stopTasks() {
 	n.agent.Shutdown()
 	ctx, cancel := context.WithTimeout(context.Background(), unmountTime)
 	defer cancel()
-	if err := bounded(ctx, 0, func() error { return n.volumes.UnmountAll(ctx) }); err != nil {
+	if err := bounded(ctx, 0, n.volumes.UnmountAll); err != nil {
 		n.log.Warn("cannot unmount all volumes before the machine shuts down", "err", err)
 	}
 }
@@ -131,7 +131,7 @@ func shutsDown() bool {
 	return strings.TrimSpace(string(out)) == "stopping"
 }
 
-// endBackupsTime limits the wait for them. A backup that needs longer ends like one of a lost master.
+// endBackupsTime limits the wait for backups to end. One that needs longer ends like one of a lost master.
 const endBackupsTime = 3 * time.Second
 
 // goodbyeTime limits the attempt, which fails without a leader.

@@ -35,9 +35,6 @@ func leave(data, run string, resetKernel func() error) error {
 	defer lock.Close()
 	c, err := config.Load(data, run)
 	if err == nil {
-		if err := volumes.RequireDisks(c); err != nil { // its data would stay
-			return err
-		}
 		if err := volumes.Abandon(c); err != nil {
 			return err
 		}
@@ -49,6 +46,9 @@ func leave(data, run string, resetKernel func() error) error {
 		return err
 	}
 	if err := resetKernel(); err != nil {
+		return err
+	}
+	if err := volumes.RequireDisks(config.Config{Name: "this machine", Data: data}); err != nil { // their data would stay
 		return err
 	}
 	// The configuration goes first: a half-removed node must not start.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"appliance/node/config"
@@ -62,6 +63,20 @@ func TestLeaveEmptiesDisksForVolumes(t *testing.T) {
 		if ours := name == "volumes" || name == "local"; (len(left) == 0) != ours || (err == nil) != ours {
 			t.Errorf("%s has %v; %v", name, left, err)
 		}
+	}
+}
+
+func TestLeaveNeedsTheDisksForVolumes(t *testing.T) {
+	data := t.TempDir()
+	mark := filepath.Join(data, "volumes.disk")
+	if err := os.WriteFile(mark, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := leave(data, t.TempDir(), keepKernel); err == nil || !strings.Contains(err.Error(), "is not mounted") {
+		t.Error(err)
+	}
+	if err := errors.Join(os.Remove(mark), leave(data, t.TempDir(), keepKernel)); err != nil {
+		t.Error("as the error advises:", err)
 	}
 }
 

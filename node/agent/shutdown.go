@@ -13,13 +13,14 @@ import (
 const (
 	// ShutdownTime limits Shutdown. The service has two minutes to stop, and the node needs the rest.
 	ShutdownTime = 55 * time.Second
-	// maxShutdownGrace limits the time from a task's stop signal to SIGKILL in it.
+	// maxShutdownGrace limits the time from a task's stop signal to SIGKILL during Shutdown.
 	maxShutdownGrace = 45 * time.Second
 )
 
 // Shutdown stops all tasks at once because the machine shuts down, and makes their changes to volumes durable. Call it while
-// Run runs, and the node still passes on their requests to volumes. No task is started afterwards. They are reported as not
-// ready, but not as ended: the cluster and the next agent treat them as after any other reboot, and no app counts as failing.
+// Run runs, and the node still passes on their requests to volumes. No task is started afterwards.
+// They are reported as not ready, but not as ended: the cluster and the next agent treat them as after any other reboot,
+// and no app counts as failing.
 func (a *Agent) Shutdown() {
 	ctx, cancel := context.WithTimeout(context.Background(), ShutdownTime)
 	defer cancel()
@@ -41,11 +42,11 @@ func (w *worker) shutDown(ctx context.Context) {
 	w.withdraw("its machine shuts down")
 	sleep.For(ctx, drainDelay)
 	err := w.eng.stop(ctx, min(w.grace(), maxShutdownGrace))
-	_ = w.a.save(ctx, &w.task, &w.spec, func(string) {}) // it is logged
 	if err == nil {
 		err = w.eng.remove(ctx)
 	}
 	if err != nil && !errors.Is(err, runtime.ErrNotFound) {
 		w.log.Warn("cannot stop a task before the machine shuts down", "err", err)
 	}
+	_ = w.a.save(ctx, &w.task, &w.spec, func(string) {}) // it is logged
 }

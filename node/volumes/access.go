@@ -90,10 +90,11 @@ func (v *Service) authorize(peer, identity string) error {
 	if vol == nil || n == nil {
 		return fmt.Errorf("%w: volume %s or node %s does not exist any more", rpc.ErrFenced, identity, peer)
 	}
-	if uses, _ := claimed(snap, identity, peer); !uses {
+	held := claims(snap, identity, peer)
+	if len(held) == 0 {
 		return fmt.Errorf("%w: no task on node %s mounts the volume", rpc.ErrFenced, n.Name)
 	}
-	placed := slices.ContainsFunc(claims(snap, identity, peer), func(c model.Claim) bool { return state.Tasks.Get(snap, c.Task).Env == vol.Env })
+	placed := slices.ContainsFunc(held, func(c model.Claim) bool { return state.Tasks.Get(snap, c.Task).Env == vol.Env })
 	if env := state.Environments.Get(snap, vol.Env); env != nil && !env.Selects(n) && !placed {
 		return fmt.Errorf("node %s is not in environment %s", n.Name, vol.Env)
 	}

@@ -19,7 +19,7 @@ func requireDisk(node config.Config, name string) error {
 	var own, data unix.Stat_t
 	err := cmp.Or(unix.Stat(dir, &own), unix.Stat(node.Data, &data))
 	if err != nil && err != unix.ENOENT {
-		return &os.PathError{Op: "stat", Path: dir, Err: err}
+		return model.Errorf(model.CodeUnavailable, "%s cannot be used on %s", dir, node.Name).Because("%v", err).Try("repair its disk, or unmount it")
 	}
 	separate := err == nil && own.Dev != data.Dev
 	switch _, err := os.Stat(mark); {
@@ -37,12 +37,12 @@ func RequireDisks(node config.Config) error {
 	return cmp.Or(requireDisk(node, "local"), requireDisk(node, "volumes"))
 }
 
-// checkDisk implements server.Options.CheckDisk. A disk that comes late may be from before a recovery of the cluster.
-func (v *Service) checkDisk() error {
+// adoptDisk implements server.Options.CheckDisk. A disk that comes late may be from before a recovery of the cluster.
+func (v *Service) adoptDisk() error {
 	err := requireDisk(v.Node, "volumes")
-	if err == nil && v.diskMissing.Load() {
+	if err == nil && v.diskPending.Load() {
 		err = v.server.Recovered(v.Generation)
 	}
-	v.diskMissing.Store(err != nil)
+	v.diskPending.Store(err != nil)
 	return err
 }

@@ -61,7 +61,7 @@ type worker struct {
 	mu       sync.Mutex // held while the volume is opened, closed or handed over
 	claimed  bool       // claim has succeeded, and the volume was not opened since
 	began    bool       // it has tried to open the volume
-	replayed bool       // the volume was closed, and has not been claimed since
+	replayed bool       // Replay has opened the volume, and it has not been claimed since
 }
 
 // run returns when the volume was removed, or ctx ends.
@@ -431,6 +431,11 @@ func others(nodes []string, without string) []string {
 
 // lead serves a volume, or changes which copies it shall have.
 func (v *Service) lead(vol *model.Volume) error {
+	if v.diskPending.Load() {
+		if err := v.adoptDisk(); err != nil {
+			return err
+		}
+	}
 	id := vol.Identity()
 	if !slices.Contains(v.server.Volumes(), id) {
 		if vol.Term > 0 || len(others(vol.InSync, v.Node.ID)) > 0 || v.had(id) || v.restored(id) {

@@ -45,7 +45,7 @@ type Service struct {
 	faulty      atomic.Pointer[[]doctor.VolumeFault] // see Faults
 	quotas      atomic.Pointer[[]doctor.Quota]       // see Quotas
 	copying     atomic.Int32                         // requests for files, see Files
-	diskMissing atomic.Bool                          // at the last checkDisk
+	diskPending atomic.Bool                          // the last adoptDisk has failed
 	resigning   atomic.Bool                          // no copy is kept any more
 	leaving     atomic.Bool                          // no volume is served any more
 
@@ -102,7 +102,7 @@ func Open(c Config) (*Service, error) {
 		return nil, err
 	}
 	v.server, err = server.Open(c.Node.Dir("volumes"), server.Options{Log: c.Log, Reserve: reserve(disk.Size), Authorize: v.authorize, Users: v.users, Alive: c.Alive, Writes: v.writes, Copies: v.copies, Leads: v.leads, Blocks: v.blocks,
-		CheckDisk: v.checkDisk,
+		CheckDisk: v.adoptDisk,
 		Delegate: func() bool {
 			return command.ClusterLevel(c.Store.Snapshot()) >= command.LevelVolumeDelegations
 		}})
@@ -336,6 +336,9 @@ func (v *Service) delete(ctx context.Context, identity string) error {
 		w.(*worker).mu.Lock()
 		defer w.(*worker).mu.Unlock()
 	}
+	if err := RequireDisks(v.Node); err != nil { // or its data would stay there for good
+		return err
+	}
 	freed, err := v.server.RemoveVolume(identity)
 	if err == nil {
 		var more uint64
@@ -408,14 +411,14 @@ func (v *Service) unmountUnused(ctx context.Context, m mount.Spec) error {
 }
 
 // UnmountAll unmounts the volumes that masters serve, when no task runs any more. So other nodes need not wait for the leases
-// of this one. While a server is away, it may not return when ctx ends.
-func (v *Service) UnmountAll(ctx context.Context) error {
+// of this one. It may take long while a server is away.
+func (v *Service) UnmountAll() error {
 	mounts, err := mount.List(v.stateDir())
 	var all errgroup.Group
 	for _, m := range mounts {
 		all.Go(func() error {
 			defer v.lockMount(m.Volume)()
-			return mount.Unmount(ctx, v.stateDir(), m.Target)
+			return mount.Unmount(context.Background(), v.stateDir(), m.Target) // a deadline would end the process with unsent changes
 		})
 	}
 	return errors.Join(err, all.Wait())
