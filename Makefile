@@ -117,7 +117,7 @@ chaos: build ## break a lab on purpose in every way of the short set and check w
 	$(ROOT) timeout --foreground --signal=INT --kill-after=60 600 bin/appliance chaos run short --seed $(SEED)
 
 # One round of volume-lost has five losses, and counts as 20 s. It cannot show a missing sync, since two copies keep their power.
-chaos-volumes: build ## lose the master of volumes 100 times under load, 25 times with apps on it, then the power of all masters 8 times, and its disk; print lost writes and stalls (root; 17 to 28 minutes)
+chaos-volumes: build ## lose the master of volumes 100 times under load, 25 times with apps on it, then the power of all masters 8 times, and break the disk of the volumes' master; print lost writes and stalls (root; 17 to 28 minutes)
 	$(ROOT) bin/appliance chaos run volume-lost --for 400s --seed $(SEED)
 	$(ROOT) bin/appliance chaos run volume-lost --for 100s --seed $(SEED) --cluster vagrant/testdata/masters-with-apps.yaml
 	$(ROOT) bin/appliance chaos run masters-lose-power --for 120s --seed $(SEED)

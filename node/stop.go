@@ -16,7 +16,8 @@ const (
 	// stopGrace limits an orderly stop: a part that waits for a disk or a peer must not
 	// delay systemd. Visitors have 15 s, after volumes and the VIP were handed over.
 	stopGrace = 25 * time.Second
-	// rebootGrace limits a stop with all that goodbye may do before it, if the machine shuts down. systemd waits 120 s.
+	// rebootGrace limits a stop with all that goodbye may do before it, if the machine shuts down: beside the tasks,
+	// it waits for backups, systemctl, the report, the mounts and the handover. systemd waits 120 s.
 	rebootGrace = agent.ShutdownTime + 20*time.Second + stopGrace
 	// hungGrace limits the stop because of a disk that hangs. Until the process has ended,
 	// the others see open connections.

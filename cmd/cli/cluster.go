@@ -502,9 +502,10 @@ func (a *app) stopService(ctx context.Context) error {
 		return nil
 	}
 	err := systemctl(ctx, []string{"disable", "--now", "appliance"})
-	if _, missing := os.Stat(unitFile); os.IsNotExist(missing) { // after --no-start, or an earlier attempt
+	if _, err := os.Stat(unitFile); os.IsNotExist(err) { // after --no-start, or an earlier attempt
 		return nil // Leave refuses if the node runs nevertheless
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	return os.Remove(unitFile)

@@ -71,7 +71,8 @@ type Options struct {
 	Leads func(volume, node string) bool
 	// Blocks is store.Options.Others for every volume; nil: there are no other copies.
 	Blocks func(volume string, ino store.Ino, block uint64) iter.Seq[store.Block]
-	// CheckDisk returns an error if the directory is not on its disk. That is a DiskFault, and no volume is made. nil: it always is.
+	// CheckDisk returns an error if the directory is not on its disk. That is a DiskFault, and no volume is made.
+	// nil: it always is.
 	CheckDisk func() error
 	// Delegate returns whether a client may have a volume for itself. Every node that may serve the volume later
 	// must know delegations. nil: it may.

@@ -381,9 +381,9 @@ func (s *Service) prune(ctx context.Context, repo *restic.Repository, made strin
 	return deleted, err
 }
 
-// obsolete returns the backups before the last keep. It always leaves the newest one without flaws, the newest that lacks nothing, for each volume
-// that is damaged there the newest one with that volume intact, and for each part that the newest backup lacks or has
-// damaged the last one that has it: a hook that always fails makes all incomplete.
+// obsolete returns the backups before the last keep. It always leaves the newest one without flaws, the newest that lacks
+// nothing, for each volume that is damaged there the newest one with that volume intact, and for each part that the newest
+// backup lacks or has damaged the last one that has it: a hook that always fails makes all incomplete.
 func obsolete(all []restic.Snapshot, keep int) (old []restic.Snapshot) {
 	if len(all) <= keep {
 		return nil

@@ -46,7 +46,8 @@ type Successor struct {
 }
 
 // Start starts a program with the arguments of this process, and returns when it is
-// prepared to take over. Until then, and after an error, nothing has changed, except that it may have renewed the unit of systemd.
+// prepared to take over. Until then, and after an error, nothing has changed, except that it
+// may have renewed the unit of systemd.
 func Start(program string) (*Successor, error) {
 	if manager == "" {
 		return nil, model.Errorf(model.CodeConflict, "this node cannot hand over to another process").

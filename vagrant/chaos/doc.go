@@ -21,14 +21,15 @@
 //     gap when its holder is lost.
 //
 // Every scenario also has three clients that write numbered records to volumes, each
-// under a lock and with fsync, and read those of each other. Before it the volumes move to the leader or to the holder
-// of the virtual IP address, if that is a target. All acknowledged records are read back:
-// after each scenario, and those of the volume with a delegation at the end. At the end, after long scenarios and
-// faults of the volumes' master they are read from each copy. A client must see no I/O error and
-// no restart, unless its own machine was harmed. Faults of a single master may stall it for 10 s. In
-// volume-lost each fault lasts until other masters serve the volumes; from 20 losses on the median of the
-// stalls is limited to 3 s. Each master that runs apps
-// has one more client. While that master is the lost one, only its acknowledged writes count.
+// under a lock and with fsync, and read those of each other. Before it the volumes move
+// to the leader or to the holder of the virtual IP address, if that is a target. All
+// acknowledged records are read back: after each scenario, and those of the volume with a
+// delegation at the end of the run. Then, after long scenarios, and after faults of the
+// volumes' master, each copy is read. A client must see no I/O error and no restart,
+// unless its own machine was harmed. Faults of a single master may stall it for 10 s. In
+// volume-lost each fault lasts until other masters serve the volumes; from 20 losses on
+// the median of the stalls is limited to 3 s. Each master that runs apps has one more
+// client. While that master is the lost one, only its acknowledged writes count.
 //
 // On lying disks a machine without power loses what it has not synced. Other masters
 // hide that; masters-lose-power and power-loss-of-everything can find a missing sync.

@@ -128,10 +128,10 @@ func (r *run) readCopies(ctx context.Context, volume, file string) (map[string][
 	copies := map[string][]byte{}
 	for _, master := range append(others, primary) {
 		if len(others) > 0 {
-			move := func(context.Context) error {
+			moveThere := func(context.Context) error {
 				return r.post(ctx, "/volumes/move", api.MoveVolume{Name: volume, To: master})
 			}
-			if err := retry(ctx, settleTime, move); err != nil { // a previous primary needs a moment to catch up
+			if err := retry(ctx, settleTime, moveThere); err != nil { // a previous primary needs a moment to catch up
 				return nil, err
 			}
 		}
